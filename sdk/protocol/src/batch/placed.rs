@@ -30,6 +30,9 @@ struct Place {
 }
 
 impl PlacedBatch {
+    /// Size of the header fields that contain the position: base offset, length and leader epoch.
+    pub const FRONT_BYTES: usize = PLACE_BYTES;
+
     /// Places `bytes` at `base`, whatever position they contain.
     ///
     /// # Panics
@@ -74,18 +77,18 @@ impl PlacedBatch {
         }
     }
 
-    /// Returns the batch with another leader epoch, as a new front and the shared rest.
+    /// Returns the first [`FRONT_BYTES`](Self::FRONT_BYTES) of the batch, with its base offset and another leader epoch.
     ///
     /// # Panics
     /// If it is shorter than a header.
-    pub fn with_epoch(&self, leader_epoch: i32) -> ([u8; PLACE_BYTES], Bytes) {
+    pub fn front_with_epoch(&self, leader_epoch: i32) -> [u8; PLACE_BYTES] {
         let mut front = [0; PLACE_BYTES];
         front[..LENGTH_FIELD.end].copy_from_slice(&self.bytes[..LENGTH_FIELD.end]);
         front[LENGTH_FIELD.end..].copy_from_slice(&leader_epoch.to_be_bytes());
         if let Some(place) = self.place {
             front[..LENGTH_FIELD.start].copy_from_slice(&place.base.get().to_be_bytes());
         }
-        (front, self.bytes.slice(PLACE_BYTES..))
+        front
     }
 
     /// Writes the batch with its position.

@@ -10,11 +10,12 @@
 //! 4. **Read.** [`read`] reserves memory, and calls [`Partition::read`] for each partition with records. That uses a
 //!    [`LogReader`](quipu_node::LogReader), which takes the batches from the journal or the archive. For a reader of
 //!    committed records, it stops at the last stable offset, and replaces each aborted batch with a placeholder, a
-//!    control batch that clients skip.
+//!    control batch that clients skip. If records lie scattered in the journal, the partitions are [`announce`]d first,
+//!    so that they share their reads of the disk.
 //! 5. **Respond.** [`respond`] names the partitions with records, an error, a referral or a new range.
 //!
-//! A request reserves memory for records only after its wait. The response does not copy the records: it shares their
-//! bytes with the journal's cache. Only records from the archive are copied when they are read.
+//! A request reserves memory for records only after its wait. The response does not copy large batches: it shares
+//! their bytes with the journal's cache. Small batches are copied once, and records from the archive when they are read.
 //!
 //! [`Partition::confirmed_range`]: crate::services::Partition::confirmed_range
 //! [`Partition::wait_for_change`]: crate::services::Partition::wait_for_change
@@ -56,9 +57,11 @@ const COUNT_INTERVAL: Duration = Duration::from_millis(20);
 /// Time after which a request begins to read no further partition. Each read from an object store that hangs takes
 /// seconds to fail, and the client gives up on a response that takes too long.
 const MAX_READ_TIME: Duration = Duration::from_secs(1);
+/// Time after which a request announces no further partition. The next request continues with these.
+const MAX_ANNOUNCEMENT_TIME: Duration = Duration::from_millis(250);
 
-/// Size of the header fields of a batch that a response copies: its offset, its length and the leader epoch.
-const FRONT_BYTES: usize = 16;
+/// Size from which a response shares the bytes of a batch. Copying a smaller one costs less than writing it separately.
+const MIN_SHARED_BYTES: usize = 4 << 10;
 
 /// The batches of a response, by the position of their partition in the session. A failed read has an empty entry.
 type Batches = BTreeMap<usize, Vec<PlacedBatch>>;
@@ -185,7 +188,13 @@ async fn read_up_to(call: &Call, session: &mut Session, ready: &[usize], respons
     let mut batches = Batches::new();
     let mut response_bytes = 0;
     let deadline = call.clock().monotonic() + MAX_READ_TIME;
-    for position in ready {
+    let mut has_announced = false;
+    for (ordinal, position) in ready.iter().enumerate() {
+        if !has_announced && call.shared().node.journal().has_scattered_reads() {
+            has_announced = true;
+            let announcements = Box::pin(announce(session, &ready[ordinal..]));
+            let _ = call.clock().timeout(MAX_ANNOUNCEMENT_TIME, announcements).await;
+        }
         let tracked = session.partition(*position);
         if tracked.is_turned_away() {
             continue;
@@ -216,6 +225,18 @@ async fn read_up_to(call: &Call, session: &mut Session, ready: &[usize], respons
         }
     }
     (batches, response_bytes)
+}
+
+/// Announces the reads of this response and of the next ones: those of the `ready` partitions, and of those that will
+/// be ready once their ranges are confirmed.
+async fn announce(session: &mut Session, ready: &[usize]) {
+    let partitions = [ready, &session.unconfirmed()].concat();
+    if partitions.len() < 2 {
+        return;
+    }
+    for position in partitions {
+        session.partition(position).announce_read().await;
+    }
 }
 
 /// Builds the response. Queues the ready partitions, so that the next request examines them again.
@@ -267,18 +288,27 @@ fn wire_offset(offset: Option<Offset>) -> i64 {
     offset.map_or(-1, |offset| offset.get().cast_signed())
 }
 
-/// Encodes batches without copying their records. Each batch becomes two pieces: a copy of its first header fields,
-/// which contain its offset, and a reference to the remaining bytes.
+/// Encodes batches as pieces of a response. The first header fields of each batch are copied, because they contain its
+/// offset. The rest of a small batch is copied too, while that of a large one becomes a piece of its own.
 ///
 /// Old batches get the present `leader_epoch` too: it names the history in which the consumer has read them.
 fn pieces(batches: &[PlacedBatch], leader_epoch: i32) -> Vec<Bytes> {
-    let mut fronts = BytesMut::with_capacity(FRONT_BYTES * batches.len());
-    let mut pieces = Vec::with_capacity(2 * batches.len());
+    let is_shared = |batch: &PlacedBatch| batch.len() >= MIN_SHARED_BYTES;
+    let copied_bytes =
+        batches.iter().map(|batch| if is_shared(batch) { PlacedBatch::FRONT_BYTES } else { batch.len() });
+    let mut copied = BytesMut::with_capacity(copied_bytes.sum());
+    let mut pieces = Vec::new();
     for batch in batches {
-        let (front, rest) = batch.with_epoch(leader_epoch);
-        fronts.extend_from_slice(&front);
-        pieces.push(fronts.split().freeze());
-        pieces.push(rest);
+        copied.extend_from_slice(&batch.front_with_epoch(leader_epoch));
+        if is_shared(batch) {
+            pieces.push(copied.split().freeze());
+            pieces.push(batch.shared().slice(PlacedBatch::FRONT_BYTES..));
+        } else {
+            copied.extend_from_slice(&batch.shared()[PlacedBatch::FRONT_BYTES..]);
+        }
+    }
+    if !copied.is_empty() {
+        pieces.push(copied.freeze());
     }
     pieces
 }

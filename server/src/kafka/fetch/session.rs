@@ -84,6 +84,12 @@ impl Session {
         !self.confirming.is_empty()
     }
 
+    /// The partitions whose range is being confirmed, for this request or an earlier one. Visits all partitions.
+    pub(super) fn unconfirmed(&self) -> Vec<usize> {
+        let is_unconfirmed = |position: &usize| matches!(self.partitions[*position].state(), State::Confirming(_));
+        (0..self.partitions.len()).filter(is_unconfirmed).collect()
+    }
+
     /// Applies a request. Returns the added partitions, which the response has to name even if they have no news.
     pub(super) fn update(&mut self, request: fetch::Request, locality: Locality) -> Result<Vec<usize>, ErrorCode> {
         let isolation = isolation(request.isolation_level);

@@ -313,6 +313,13 @@ impl TrackedPartition {
         self.error.is_some() || self.referred_to.is_some()
     }
 
+    /// Announces the read of the wanted offset to the journal.
+    pub(super) async fn announce_read(&self) {
+        if let Some(partition) = self.readable() {
+            partition.announce_read(self.offset).await;
+        }
+    }
+
     /// Reads the batches at the wanted offset.
     pub(super) async fn read(&mut self, limit: ReadLimit) -> Read {
         let Some(partition) = self.readable() else { return Read::Failed };

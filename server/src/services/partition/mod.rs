@@ -6,6 +6,7 @@
 mod append;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
@@ -23,6 +24,9 @@ use crate::security::Need;
 
 pub(crate) use append::Position;
 
+/// Time after which the next read of a partition is announced again. The journal follows the reader meanwhile.
+const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_secs(2);
+
 /// A partition whose offsets the caller may see. Appends and reads check their own permissions.
 pub(crate) struct Partition {
     permit: Permit,
@@ -34,6 +38,16 @@ pub(crate) struct Partition {
     /// The lock that the partitions of one request share.
     turn: Arc<tokio::sync::Mutex<()>>,
     last_read: Mutex<Option<Box<LastRead>>>,
+    announcement: Mutex<Option<Announcement>>,
+}
+
+/// The last announcement of a read.
+#[derive(Clone, Copy)]
+struct Announcement {
+    /// Its monotonic time.
+    at: Duration,
+    /// True if the journal may read the partition's entries along with those of others.
+    is_accepted: bool,
 }
 
 /// The size limit of a read, in bytes.
@@ -70,6 +84,7 @@ impl Partition {
             isolation: Isolation::Committed,
             read_from: ReadFrom::Leader,
             last_read: Mutex::default(),
+            announcement: Mutex::default(),
         }
     }
 
@@ -149,15 +164,38 @@ impl Partition {
         view.bytes_of(OffsetRange::new(offset, end.max(offset))).ok()
     }
 
+    /// Announces a read from `offset` on, unless that was done recently. The reads of other partitions then fetch the
+    /// scattered entries of this one along with their own.
+    pub(crate) async fn announce_read(&self, offset: Offset) {
+        let at = self.permit.shared().environment.clock.monotonic();
+        if self.announcement.lock().is_some_and(|last| at < last.at + ANNOUNCEMENT_INTERVAL) {
+            return;
+        }
+        // A request that gives up on this partition does not make the next one wait for it again.
+        *self.announcement.lock() = Some(Announcement { at, is_accepted: false });
+        // Loading the state of a sleeping log takes time, and a request may name thousands of them.
+        tokio::task::yield_now().await;
+        // The read itself reports a log that cannot be opened.
+        let is_accepted = self.open().await.is_ok_and(|reader| reader.view().announce_read(self.isolation, offset));
+        *self.announcement.lock() = Some(Announcement { at, is_accepted });
+    }
+
+    /// Returns true while the journal reads ahead for this partition, together with others.
+    fn shares_reads(&self) -> bool {
+        let is_announced = self.announcement.lock().is_some_and(|last| last.is_accepted);
+        is_announced && self.permit.node().journal().has_scattered_reads()
+    }
+
     /// Reads the batches from `offset` on.
     ///
     /// A consumer sends its next fetch only after it has received the previous response. To keep the disk busy
-    /// meanwhile, the log is read ahead for a consumer that continues where its last read ended.
+    /// meanwhile, the log is read ahead for a consumer that continues where its last read ended. A partition that
+    /// shares its reads with others is not read ahead here, because it would leave them behind.
     pub(crate) async fn read(&self, offset: Offset, limit: ReadLimit) -> Result<PartitionRead, v1::Error> {
         let (ReadLimit::Soft(max_bytes) | ReadLimit::Hard(max_bytes)) = limit;
         let shared = self.permit.shared();
         let last_read = self.last_read.lock().take();
-        let ahead = last_read.filter(|last| last.next == offset).map(|last| last.ahead);
+        let ahead = last_read.filter(|last| last.next == offset && !self.shares_reads()).map(|last| last.ahead);
         let read = unless_disk_hangs(shared, async {
             self.permit.for_need(Need::Log(&[Action::Read], self.name().clone())).await?;
             let mut reader = self.open().await?;

@@ -4,6 +4,7 @@ mod append_times;
 pub(crate) mod client;
 mod forgotten;
 mod hanging_store;
+mod history;
 mod idle_consumers;
 mod leader_epochs;
 mod members;
