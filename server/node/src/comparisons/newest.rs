@@ -17,7 +17,7 @@ use tokio::sync::{Notify, oneshot};
 
 use super::{ANSWER_TIMEOUT, Comparisons, MAX_LOGS};
 
-/// Least time between two rounds of questions.
+/// Least time between two rounds of questions, unless the first one is answered sooner.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(1);
 
 /// Questions that were not sent yet. Each belongs to a reader that waits.
@@ -29,6 +29,8 @@ pub(super) struct NewestChecks {
     asked: Notify,
     /// Notified to end the pause between two rounds early.
     hurried: Notify,
+    /// Notified when a round has its answers.
+    answered: Notify,
 }
 
 /// The question about one log, while peers are being asked. Dropping it reports to its readers that nothing is
@@ -48,11 +50,17 @@ impl Comparisons {
             while !questions.is_empty() {
                 let page = std::iter::from_fn(|| questions.pop_first()).take(MAX_LOGS).collect();
                 // A silent peer must not delay the next questions.
-                self.context.spawn("newest-check", Arc::clone(&self).ask_peers(page));
+                let comparisons = Arc::clone(&self);
+                self.context.spawn("newest-check", async move {
+                    comparisons.ask_peers(page).await;
+                    comparisons.newest_checks.answered.notify_one();
+                });
             }
             let clock = self.context.clock();
             let pause = clock.timeout(self.context.config().group.heartbeat, self.newest_checks.hurried.notified());
-            let _ = join(clock.sleep(SHORTEST_PAUSE), pause).await;
+            // A client that asks for a thousand logs one after the other would otherwise spend seconds in these pauses.
+            let shortest_pause = clock.timeout(SHORTEST_PAUSE, self.newest_checks.answered.notified());
+            let _ = join(shortest_pause, pause).await;
         }
     }
 
@@ -84,7 +92,7 @@ impl Comparisons {
 
     /// Sends one request to each peer, and answers the readers of a log once this node and the peers without newer
     /// entries are a majority. The other readers get a no when the last peer has answered.
-    async fn ask_peers(self: Arc<Self>, page: Vec<(LogId, Vec<oneshot::Sender<()>>)>) {
+    async fn ask_peers(&self, page: Vec<(LogId, Vec<oneshot::Sender<()>>)>) {
         let mut requests: BTreeMap<NodeId, Vec<LastEntry>> = BTreeMap::new();
         let mut questions = BTreeMap::new();
         for (log, readers) in page {
