@@ -11,7 +11,8 @@ use crate::journal::{Entry, ReadError, index, segment};
 
 /// A round has a commit of 4 KiB for each log, so the frames of one log are too far apart to share a read.
 const LOGS: u64 = 20;
-const ROUNDS: u64 = 40;
+/// Each log has several entries in the last segment. The read of a single entry would not sweep.
+const ROUNDS: u64 = 44;
 /// An entry fills most of its commit, so that the garbage collection leaves the segments alone.
 const ENTRY_BYTES: usize = 3500;
 const ALL: Range<Index> = Index::new(0)..Index::new(ROUNDS);
