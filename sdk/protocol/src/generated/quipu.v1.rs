@@ -157,7 +157,17 @@ pub struct BadBatch {
 }
 /// Nested message and enum types in `BadBatch`.
 pub mod bad_batch {
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum Reason {
         Unspecified = 0,
@@ -487,7 +497,17 @@ pub struct CheckpointRefused {
 }
 /// Nested message and enum types in `CheckpointRefused`.
 pub mod checkpoint_refused {
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum Reason {
         Unspecified = 0,
@@ -673,7 +693,17 @@ pub struct TransactionRefused {
 }
 /// Nested message and enum types in `TransactionRefused`.
 pub mod transaction_refused {
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum Reason {
         /// The id was never initialized, or has expired.
@@ -739,7 +769,8 @@ pub struct ArchiveSummary {
     pub compaction: ::core::option::Option<KeyCompaction>,
 }
 /// Key compaction and uploads of the logs that a node leads, and what the node knows of the object store.
-#[derive(Eq, Clone, PartialEq, ::prost::Message)]
+#[derive(Eq)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ArchiveStatus {
     /// True if the node has an object store.
     #[prost(bool, tag = "1")]
@@ -1338,80 +1369,122 @@ pub mod access_server {
         fn create_user(
             &self,
             request: tonic::Request<super::CreateUserRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::AccessChanged>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::AccessChanged>, tonic::Status>,
+        > + Send;
         /// Deletes a user with its permissions, join tokens and reader groups, and closes its
         /// connections. Its logs remain.
         fn delete_user(
             &self,
             request: tonic::Request<super::DeleteUserRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::AccessChanged>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::AccessChanged>, tonic::Status>,
+        > + Send;
         /// Gives a user a new secret.
         fn rotate_secret(
             &self,
             request: tonic::Request<super::RotateSecretRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::AccessChanged>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::AccessChanged>, tonic::Status>,
+        > + Send;
         /// Sets or removes a user's SCRAM credentials. The first one creates the user. A replaced one ends at once.
         fn change_credentials(
             &self,
             request: tonic::Request<super::ChangeCredentialsRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::AccessChanged>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::AccessChanged>, tonic::Status>,
+        > + Send;
         /// Replaces all quotas of a user, or the default quotas.
         fn set_quotas(
             &self,
             request: tonic::Request<super::SetQuotasRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::AccessChanged>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::AccessChanged>, tonic::Status>,
+        > + Send;
         /// Lists users by name.
         fn list_users(
             &self,
             request: tonic::Request<super::ListUsersRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::ListUsersResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ListUsersResponse>, tonic::Status>,
+        > + Send;
         /// Adds grants and denials to a user.
         fn grant(
             &self,
             request: tonic::Request<super::ChangePermissionsRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::AccessChanged>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::AccessChanged>, tonic::Status>,
+        > + Send;
         /// Removes permissions, each exactly as it was granted.
         fn revoke(
             &self,
             request: tonic::Request<super::ChangePermissionsRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::AccessChanged>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::AccessChanged>, tonic::Status>,
+        > + Send;
         /// Tells if a user may perform an action on a log.
         fn check_permission(
             &self,
             request: tonic::Request<super::CheckPermissionRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::CheckPermissionResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::CheckPermissionResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Makes the nodes refuse all certificates with a key, for good.
         fn revoke_key(
             &self,
             request: tonic::Request<super::RevokeKeyRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::AccessChanged>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::AccessChanged>, tonic::Status>,
+        > + Send;
         /// Lists the revoked keys.
         fn list_revoked_keys(
             &self,
             request: tonic::Request<super::ListRevokedKeysRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::ListRevokedKeysResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::ListRevokedKeysResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Stores a token for which a node gets one certificate. It ends when its creator loses
         /// `administer` on `*`, or the key or secret that it has logged in with.
         fn create_join_token(
             &self,
             request: tonic::Request<super::CreateJoinTokenRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::AccessChanged>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::AccessChanged>, tonic::Status>,
+        > + Send;
         /// Lists the tokens that have not ended.
         fn list_join_tokens(
             &self,
             request: tonic::Request<super::ListJoinTokensRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::ListJoinTokensResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::ListJoinTokensResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Ends a token. A certificate that it has yielded stays valid.
         fn revoke_join_token(
             &self,
             request: tonic::Request<super::RevokeJoinTokenRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::AccessChanged>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::AccessChanged>, tonic::Status>,
+        > + Send;
         /// Returns the certificate for a token. Needs no login. May be repeated with the same key.
         /// Only nodes that have the CA's key can answer.
         fn redeem_join_token(
             &self,
             request: tonic::Request<super::RedeemJoinTokenRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::RedeemJoinTokenResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::RedeemJoinTokenResponse>,
+                tonic::Status,
+            >,
+        > + Send;
     }
     /// Passes calls to an implementation of [`Access`].
     #[derive(Debug)]
@@ -1422,77 +1495,170 @@ pub mod access_server {
     impl<T> AccessServer<T> {
         /// Creates a server of `service`.
         pub fn new(service: T) -> Self {
-            Self { service: service.into(), max_message_bytes: None }
+            Self {
+                service: service.into(),
+                max_message_bytes: None,
+            }
         }
         /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
         pub fn max_decoding_message_size(self, limit: usize) -> Self {
-            Self { max_message_bytes: Some(limit), ..self }
+            Self {
+                max_message_bytes: Some(limit),
+                ..self
+            }
         }
     }
     impl<T> Clone for AccessServer<T> {
         fn clone(&self) -> Self {
-            Self { service: self.service.clone(), ..*self }
+            Self {
+                service: self.service.clone(),
+                ..*self
+            }
         }
     }
     impl<T> tonic::server::NamedService for AccessServer<T> {
         const NAME: &'static str = "quipu.v1.Access";
     }
-    impl<T: Access> grpc::Service<grpc::http::Request<tonic::body::Body>> for AccessServer<T> {
+    impl<T: Access> grpc::Service<grpc::http::Request<tonic::body::Body>>
+    for AccessServer<T> {
         type Response = grpc::http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = grpc::HttpAnswer;
-        fn poll_ready(&mut self, _: &mut std::task::Context<'_>) -> std::task::Poll<Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _: &mut std::task::Context<'_>,
+        ) -> std::task::Poll<Result<(), Self::Error>> {
             std::task::Poll::Ready(Ok(()))
         }
-        fn call(&mut self, request: grpc::http::Request<tonic::body::Body>) -> Self::Future {
+        fn call(
+            &mut self,
+            request: grpc::http::Request<tonic::body::Body>,
+        ) -> Self::Future {
             let service = self.service.clone();
-            let exchange = grpc::Exchange { request, max_message_bytes: self.max_message_bytes };
+            let exchange = grpc::Exchange {
+                request,
+                max_message_bytes: self.max_message_bytes,
+            };
             match exchange.request.uri().path() {
                 "/quipu.v1.Access/CreateUser" => {
-                    exchange.unary(service, |service, request| Box::pin(service.create_user(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.create_user(request)),
+                        )
                 }
                 "/quipu.v1.Access/DeleteUser" => {
-                    exchange.unary(service, |service, request| Box::pin(service.delete_user(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.delete_user(request)),
+                        )
                 }
                 "/quipu.v1.Access/RotateSecret" => {
-                    exchange.unary(service, |service, request| Box::pin(service.rotate_secret(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.rotate_secret(request)),
+                        )
                 }
                 "/quipu.v1.Access/ChangeCredentials" => {
-                    exchange.unary(service, |service, request| Box::pin(service.change_credentials(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(
+                                service.change_credentials(request),
+                            ),
+                        )
                 }
                 "/quipu.v1.Access/SetQuotas" => {
-                    exchange.unary(service, |service, request| Box::pin(service.set_quotas(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.set_quotas(request)),
+                        )
                 }
                 "/quipu.v1.Access/ListUsers" => {
-                    exchange.unary(service, |service, request| Box::pin(service.list_users(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.list_users(request)),
+                        )
                 }
                 "/quipu.v1.Access/Grant" => {
-                    exchange.unary(service, |service, request| Box::pin(service.grant(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.grant(request)),
+                        )
                 }
                 "/quipu.v1.Access/Revoke" => {
-                    exchange.unary(service, |service, request| Box::pin(service.revoke(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.revoke(request)),
+                        )
                 }
                 "/quipu.v1.Access/CheckPermission" => {
-                    exchange.unary(service, |service, request| Box::pin(service.check_permission(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(
+                                service.check_permission(request),
+                            ),
+                        )
                 }
                 "/quipu.v1.Access/RevokeKey" => {
-                    exchange.unary(service, |service, request| Box::pin(service.revoke_key(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.revoke_key(request)),
+                        )
                 }
                 "/quipu.v1.Access/ListRevokedKeys" => {
-                    exchange.unary(service, |service, request| Box::pin(service.list_revoked_keys(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(
+                                service.list_revoked_keys(request),
+                            ),
+                        )
                 }
                 "/quipu.v1.Access/CreateJoinToken" => {
-                    exchange.unary(service, |service, request| Box::pin(service.create_join_token(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(
+                                service.create_join_token(request),
+                            ),
+                        )
                 }
                 "/quipu.v1.Access/ListJoinTokens" => {
-                    exchange.unary(service, |service, request| Box::pin(service.list_join_tokens(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(
+                                service.list_join_tokens(request),
+                            ),
+                        )
                 }
                 "/quipu.v1.Access/RevokeJoinToken" => {
-                    exchange.unary(service, |service, request| Box::pin(service.revoke_join_token(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(
+                                service.revoke_join_token(request),
+                            ),
+                        )
                 }
                 "/quipu.v1.Access/RedeemJoinToken" => {
-                    exchange.unary(service, |service, request| Box::pin(service.redeem_join_token(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(
+                                service.redeem_join_token(request),
+                            ),
+                        )
                 }
                 _ => exchange.unimplemented(),
             }
@@ -1579,7 +1745,17 @@ pub struct CursorHold {
 }
 /// Nested message and enum types in `CursorHold`.
 pub mod cursor_hold {
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum State {
         Unspecified = 0,
@@ -1884,36 +2060,48 @@ pub mod cursors_server {
         fn commit_cursor(
             &self,
             request: tonic::Request<super::CommitCursorRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::CommitCursorResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::CommitCursorResponse>, tonic::Status>,
+        > + Send;
         /// Raises a cursor's generation and returns its position, in one step. Creates the
         /// cursor if it does not exist. Commits under a lower generation are rejected from then
         /// on. May be repeated.
         fn claim_cursor(
             &self,
             request: tonic::Request<super::ClaimCursorRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::ClaimCursorResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ClaimCursorResponse>, tonic::Status>,
+        > + Send;
         /// Returns a cursor, in its state when the request was sent or later.
         fn get_cursor(
             &self,
             request: tonic::Request<super::GetCursorRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::GetCursorResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::GetCursorResponse>, tonic::Status>,
+        > + Send;
         /// Lists a log's cursors by name, in pages, in their state when the request was sent or
         /// later.
         fn list_cursors(
             &self,
             request: tonic::Request<super::ListCursorsRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::ListCursorsResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ListCursorsResponse>, tonic::Status>,
+        > + Send;
         /// Deletes a cursor, unless it has an active hold. May be repeated.
         fn delete_cursor(
             &self,
             request: tonic::Request<super::DeleteCursorRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::DeleteCursorResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::DeleteCursorResponse>, tonic::Status>,
+        > + Send;
         /// Ends the hold of a cursor, which keeps its position. Works on a full disk too. May be
         /// repeated.
         fn release_hold(
             &self,
             request: tonic::Request<super::ReleaseHoldRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::ReleaseHoldResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ReleaseHoldResponse>, tonic::Status>,
+        > + Send;
     }
     /// Passes calls to an implementation of [`Cursors`].
     #[derive(Debug)]
@@ -1924,50 +2112,93 @@ pub mod cursors_server {
     impl<T> CursorsServer<T> {
         /// Creates a server of `service`.
         pub fn new(service: T) -> Self {
-            Self { service: service.into(), max_message_bytes: None }
+            Self {
+                service: service.into(),
+                max_message_bytes: None,
+            }
         }
         /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
         pub fn max_decoding_message_size(self, limit: usize) -> Self {
-            Self { max_message_bytes: Some(limit), ..self }
+            Self {
+                max_message_bytes: Some(limit),
+                ..self
+            }
         }
     }
     impl<T> Clone for CursorsServer<T> {
         fn clone(&self) -> Self {
-            Self { service: self.service.clone(), ..*self }
+            Self {
+                service: self.service.clone(),
+                ..*self
+            }
         }
     }
     impl<T> tonic::server::NamedService for CursorsServer<T> {
         const NAME: &'static str = "quipu.v1.Cursors";
     }
-    impl<T: Cursors> grpc::Service<grpc::http::Request<tonic::body::Body>> for CursorsServer<T> {
+    impl<T: Cursors> grpc::Service<grpc::http::Request<tonic::body::Body>>
+    for CursorsServer<T> {
         type Response = grpc::http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = grpc::HttpAnswer;
-        fn poll_ready(&mut self, _: &mut std::task::Context<'_>) -> std::task::Poll<Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _: &mut std::task::Context<'_>,
+        ) -> std::task::Poll<Result<(), Self::Error>> {
             std::task::Poll::Ready(Ok(()))
         }
-        fn call(&mut self, request: grpc::http::Request<tonic::body::Body>) -> Self::Future {
+        fn call(
+            &mut self,
+            request: grpc::http::Request<tonic::body::Body>,
+        ) -> Self::Future {
             let service = self.service.clone();
-            let exchange = grpc::Exchange { request, max_message_bytes: self.max_message_bytes };
+            let exchange = grpc::Exchange {
+                request,
+                max_message_bytes: self.max_message_bytes,
+            };
             match exchange.request.uri().path() {
                 "/quipu.v1.Cursors/CommitCursor" => {
-                    exchange.unary(service, |service, request| Box::pin(service.commit_cursor(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.commit_cursor(request)),
+                        )
                 }
                 "/quipu.v1.Cursors/ClaimCursor" => {
-                    exchange.unary(service, |service, request| Box::pin(service.claim_cursor(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.claim_cursor(request)),
+                        )
                 }
                 "/quipu.v1.Cursors/GetCursor" => {
-                    exchange.unary(service, |service, request| Box::pin(service.get_cursor(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.get_cursor(request)),
+                        )
                 }
                 "/quipu.v1.Cursors/ListCursors" => {
-                    exchange.unary(service, |service, request| Box::pin(service.list_cursors(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.list_cursors(request)),
+                        )
                 }
                 "/quipu.v1.Cursors/DeleteCursor" => {
-                    exchange.unary(service, |service, request| Box::pin(service.delete_cursor(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.delete_cursor(request)),
+                        )
                 }
                 "/quipu.v1.Cursors/ReleaseHold" => {
-                    exchange.unary(service, |service, request| Box::pin(service.release_hold(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.release_hold(request)),
+                        )
                 }
                 _ => exchange.unimplemented(),
             }
@@ -2041,7 +2272,17 @@ pub struct Session {
 }
 /// Nested message and enum types in `Session`.
 pub mod session {
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum Phase {
         Unspecified = 0,
@@ -2129,12 +2370,16 @@ pub mod resync_server {
         fn count_bytes(
             &self,
             request: tonic::Request<super::CountBytesRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::CountBytesResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::CountBytesResponse>, tonic::Status>,
+        > + Send;
         /// Returns the sessions that have a read open at this node, or had one within the last 3 s.
         fn list_sessions(
             &self,
             request: tonic::Request<super::ListSessionsRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::ListSessionsResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ListSessionsResponse>, tonic::Status>,
+        > + Send;
     }
     /// Passes calls to an implementation of [`Resync`].
     #[derive(Debug)]
@@ -2145,38 +2390,65 @@ pub mod resync_server {
     impl<T> ResyncServer<T> {
         /// Creates a server of `service`.
         pub fn new(service: T) -> Self {
-            Self { service: service.into(), max_message_bytes: None }
+            Self {
+                service: service.into(),
+                max_message_bytes: None,
+            }
         }
         /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
         pub fn max_decoding_message_size(self, limit: usize) -> Self {
-            Self { max_message_bytes: Some(limit), ..self }
+            Self {
+                max_message_bytes: Some(limit),
+                ..self
+            }
         }
     }
     impl<T> Clone for ResyncServer<T> {
         fn clone(&self) -> Self {
-            Self { service: self.service.clone(), ..*self }
+            Self {
+                service: self.service.clone(),
+                ..*self
+            }
         }
     }
     impl<T> tonic::server::NamedService for ResyncServer<T> {
         const NAME: &'static str = "quipu.v1.Resync";
     }
-    impl<T: Resync> grpc::Service<grpc::http::Request<tonic::body::Body>> for ResyncServer<T> {
+    impl<T: Resync> grpc::Service<grpc::http::Request<tonic::body::Body>>
+    for ResyncServer<T> {
         type Response = grpc::http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = grpc::HttpAnswer;
-        fn poll_ready(&mut self, _: &mut std::task::Context<'_>) -> std::task::Poll<Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _: &mut std::task::Context<'_>,
+        ) -> std::task::Poll<Result<(), Self::Error>> {
             std::task::Poll::Ready(Ok(()))
         }
-        fn call(&mut self, request: grpc::http::Request<tonic::body::Body>) -> Self::Future {
+        fn call(
+            &mut self,
+            request: grpc::http::Request<tonic::body::Body>,
+        ) -> Self::Future {
             let service = self.service.clone();
-            let exchange = grpc::Exchange { request, max_message_bytes: self.max_message_bytes };
+            let exchange = grpc::Exchange {
+                request,
+                max_message_bytes: self.max_message_bytes,
+            };
             match exchange.request.uri().path() {
                 "/quipu.v1.Resync/CountBytes" => {
-                    exchange.unary(service, |service, request| Box::pin(service.count_bytes(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.count_bytes(request)),
+                        )
                 }
                 "/quipu.v1.Resync/ListSessions" => {
-                    exchange.unary(service, |service, request| Box::pin(service.list_sessions(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.list_sessions(request)),
+                        )
                 }
                 _ => exchange.unimplemented(),
             }
@@ -2492,40 +2764,63 @@ pub mod checkpoints_server {
         fn begin_upload(
             &self,
             request: tonic::Request<super::BeginUploadRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::BeginUploadResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::BeginUploadResponse>, tonic::Status>,
+        > + Send;
         /// Stores chunks on a majority of the replicas, and keeps them while the upload lasts.
         fn put_chunks(
             &self,
             request: tonic::Request<super::PutChunksRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::PutChunksResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::PutChunksResponse>, tonic::Status>,
+        > + Send;
         /// Turns an upload into a checkpoint, once a majority has fsynced all its chunks. Deletes the
         /// checkpoints beyond the log's keep_checkpoints.
         fn commit_checkpoint(
             &self,
             request: tonic::Request<super::CommitCheckpointRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::CommitCheckpointResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::CommitCheckpointResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Ends an upload. Never deletes a checkpoint: that is refused with REASON_ALREADY_COMMITTED.
         /// Works on a full disk too.
         fn abort_upload(
             &self,
             request: tonic::Request<super::AbortUploadRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::AbortUploadResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::AbortUploadResponse>, tonic::Status>,
+        > + Send;
         /// Includes every checkpoint that was acknowledged before.
         fn list_checkpoints(
             &self,
             request: tonic::Request<super::ListCheckpointsRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::ListCheckpointsResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::ListCheckpointsResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Deletes a checkpoint. Never ends an upload: that is refused with REASON_NOT_COMMITTED. Works
         /// on a full disk too.
         fn delete_checkpoint(
             &self,
             request: tonic::Request<super::DeleteCheckpointRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::DeleteCheckpointResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::DeleteCheckpointResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Returns a chunk. Any replica answers, as a background read (see ReadRequest).
         fn read_chunk(
             &self,
             request: tonic::Request<super::ReadChunkRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::ReadChunkResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ReadChunkResponse>, tonic::Status>,
+        > + Send;
     }
     /// Passes calls to an implementation of [`Checkpoints`].
     #[derive(Debug)]
@@ -2536,53 +2831,106 @@ pub mod checkpoints_server {
     impl<T> CheckpointsServer<T> {
         /// Creates a server of `service`.
         pub fn new(service: T) -> Self {
-            Self { service: service.into(), max_message_bytes: None }
+            Self {
+                service: service.into(),
+                max_message_bytes: None,
+            }
         }
         /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
         pub fn max_decoding_message_size(self, limit: usize) -> Self {
-            Self { max_message_bytes: Some(limit), ..self }
+            Self {
+                max_message_bytes: Some(limit),
+                ..self
+            }
         }
     }
     impl<T> Clone for CheckpointsServer<T> {
         fn clone(&self) -> Self {
-            Self { service: self.service.clone(), ..*self }
+            Self {
+                service: self.service.clone(),
+                ..*self
+            }
         }
     }
     impl<T> tonic::server::NamedService for CheckpointsServer<T> {
         const NAME: &'static str = "quipu.v1.Checkpoints";
     }
-    impl<T: Checkpoints> grpc::Service<grpc::http::Request<tonic::body::Body>> for CheckpointsServer<T> {
+    impl<T: Checkpoints> grpc::Service<grpc::http::Request<tonic::body::Body>>
+    for CheckpointsServer<T> {
         type Response = grpc::http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = grpc::HttpAnswer;
-        fn poll_ready(&mut self, _: &mut std::task::Context<'_>) -> std::task::Poll<Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _: &mut std::task::Context<'_>,
+        ) -> std::task::Poll<Result<(), Self::Error>> {
             std::task::Poll::Ready(Ok(()))
         }
-        fn call(&mut self, request: grpc::http::Request<tonic::body::Body>) -> Self::Future {
+        fn call(
+            &mut self,
+            request: grpc::http::Request<tonic::body::Body>,
+        ) -> Self::Future {
             let service = self.service.clone();
-            let exchange = grpc::Exchange { request, max_message_bytes: self.max_message_bytes };
+            let exchange = grpc::Exchange {
+                request,
+                max_message_bytes: self.max_message_bytes,
+            };
             match exchange.request.uri().path() {
                 "/quipu.v1.Checkpoints/BeginUpload" => {
-                    exchange.unary(service, |service, request| Box::pin(service.begin_upload(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.begin_upload(request)),
+                        )
                 }
                 "/quipu.v1.Checkpoints/PutChunks" => {
-                    exchange.unary(service, |service, request| Box::pin(service.put_chunks(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.put_chunks(request)),
+                        )
                 }
                 "/quipu.v1.Checkpoints/CommitCheckpoint" => {
-                    exchange.unary(service, |service, request| Box::pin(service.commit_checkpoint(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(
+                                service.commit_checkpoint(request),
+                            ),
+                        )
                 }
                 "/quipu.v1.Checkpoints/AbortUpload" => {
-                    exchange.unary(service, |service, request| Box::pin(service.abort_upload(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.abort_upload(request)),
+                        )
                 }
                 "/quipu.v1.Checkpoints/ListCheckpoints" => {
-                    exchange.unary(service, |service, request| Box::pin(service.list_checkpoints(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(
+                                service.list_checkpoints(request),
+                            ),
+                        )
                 }
                 "/quipu.v1.Checkpoints/DeleteCheckpoint" => {
-                    exchange.unary(service, |service, request| Box::pin(service.delete_checkpoint(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(
+                                service.delete_checkpoint(request),
+                            ),
+                        )
                 }
                 "/quipu.v1.Checkpoints/ReadChunk" => {
-                    exchange.unary(service, |service, request| Box::pin(service.read_chunk(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.read_chunk(request)),
+                        )
                 }
                 _ => exchange.unimplemented(),
             }
@@ -2763,31 +3111,47 @@ pub mod writer_sessions_server {
         fn open(
             &self,
             request: tonic::Request<super::OpenWriterSessionRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::OpenWriterSessionResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::OpenWriterSessionResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Renews a session. Answered after a majority has confirmed the coordinator's leader.
         /// If the answer is `alive`, the session does not expire earlier than its timeout after
         /// the request was sent, as measured by the clocks of the nodes.
         fn heartbeat(
             &self,
             request: tonic::Request<super::WriterHeartbeatRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::WriterSessionState>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::WriterSessionState>, tonic::Status>,
+        > + Send;
         /// Returns at once if a session has ended, otherwise when it ends or after `wait_ms`.
         fn watch(
             &self,
             request: tonic::Request<super::WatchWriterSessionRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::WriterSessionState>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::WriterSessionState>, tonic::Status>,
+        > + Send;
         /// Reports that a writer epoch of a session was fenced: raises its `fences`. May be
         /// repeated.
         fn report_fence(
             &self,
             request: tonic::Request<super::ReportFenceRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::ReportFenceResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ReportFenceResponse>, tonic::Status>,
+        > + Send;
         /// Ends a session at once. For its own client only, which must not answer as a leader
         /// from the moment of the call. May be repeated.
         fn close(
             &self,
             request: tonic::Request<super::CloseWriterSessionRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::CloseWriterSessionResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::CloseWriterSessionResponse>,
+                tonic::Status,
+            >,
+        > + Send;
     }
     /// Passes calls to an implementation of [`WriterSessions`].
     #[derive(Debug)]
@@ -2798,47 +3162,86 @@ pub mod writer_sessions_server {
     impl<T> WriterSessionsServer<T> {
         /// Creates a server of `service`.
         pub fn new(service: T) -> Self {
-            Self { service: service.into(), max_message_bytes: None }
+            Self {
+                service: service.into(),
+                max_message_bytes: None,
+            }
         }
         /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
         pub fn max_decoding_message_size(self, limit: usize) -> Self {
-            Self { max_message_bytes: Some(limit), ..self }
+            Self {
+                max_message_bytes: Some(limit),
+                ..self
+            }
         }
     }
     impl<T> Clone for WriterSessionsServer<T> {
         fn clone(&self) -> Self {
-            Self { service: self.service.clone(), ..*self }
+            Self {
+                service: self.service.clone(),
+                ..*self
+            }
         }
     }
     impl<T> tonic::server::NamedService for WriterSessionsServer<T> {
         const NAME: &'static str = "quipu.v1.WriterSessions";
     }
-    impl<T: WriterSessions> grpc::Service<grpc::http::Request<tonic::body::Body>> for WriterSessionsServer<T> {
+    impl<T: WriterSessions> grpc::Service<grpc::http::Request<tonic::body::Body>>
+    for WriterSessionsServer<T> {
         type Response = grpc::http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = grpc::HttpAnswer;
-        fn poll_ready(&mut self, _: &mut std::task::Context<'_>) -> std::task::Poll<Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _: &mut std::task::Context<'_>,
+        ) -> std::task::Poll<Result<(), Self::Error>> {
             std::task::Poll::Ready(Ok(()))
         }
-        fn call(&mut self, request: grpc::http::Request<tonic::body::Body>) -> Self::Future {
+        fn call(
+            &mut self,
+            request: grpc::http::Request<tonic::body::Body>,
+        ) -> Self::Future {
             let service = self.service.clone();
-            let exchange = grpc::Exchange { request, max_message_bytes: self.max_message_bytes };
+            let exchange = grpc::Exchange {
+                request,
+                max_message_bytes: self.max_message_bytes,
+            };
             match exchange.request.uri().path() {
                 "/quipu.v1.WriterSessions/Open" => {
-                    exchange.unary(service, |service, request| Box::pin(service.open(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.open(request)),
+                        )
                 }
                 "/quipu.v1.WriterSessions/Heartbeat" => {
-                    exchange.unary(service, |service, request| Box::pin(service.heartbeat(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.heartbeat(request)),
+                        )
                 }
                 "/quipu.v1.WriterSessions/Watch" => {
-                    exchange.unary(service, |service, request| Box::pin(service.watch(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.watch(request)),
+                        )
                 }
                 "/quipu.v1.WriterSessions/ReportFence" => {
-                    exchange.unary(service, |service, request| Box::pin(service.report_fence(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.report_fence(request)),
+                        )
                 }
                 "/quipu.v1.WriterSessions/Close" => {
-                    exchange.unary(service, |service, request| Box::pin(service.close(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.close(request)),
+                        )
                 }
                 _ => exchange.unimplemented(),
             }
@@ -3317,7 +3720,8 @@ pub mod records_client {
             &mut self,
             requests: impl tonic::IntoStreamingRequest<Message = super::AppendRequest>,
         ) -> grpc::Answer<'_, tonic::Streaming<super::AppendResponse>> {
-            self.0.streaming("/quipu.v1.Records/Append", requests.into_streaming_request())
+            self.0
+                .streaming("/quipu.v1.Records/Append", requests.into_streaming_request())
         }
         /// Appends one batch. Errors are returned as the status of the RPC.
         pub fn append_one(
@@ -3449,66 +3853,97 @@ pub mod records_server {
     /// Appending to logs and reading them.
     pub trait Records: Send + Sync + 'static {
         /// The responses of `append`.
-        type AppendStream: grpc::Stream<Item = Result<super::AppendResponse, tonic::Status>> + Send + 'static;
+        type AppendStream: grpc::Stream<
+                Item = Result<super::AppendResponse, tonic::Status>,
+            >
+            + Send
+            + 'static;
         /// Appends batches. Many requests may be in flight. Answers arrive as appends complete,
         /// and repeat the number `request`. Appends to one log on one stream are proposed in the
         /// order in which they were sent.
         fn append(
             &self,
             request: tonic::Request<tonic::Streaming<super::AppendRequest>>,
-        ) -> impl Future<Output = Result<tonic::Response<Self::AppendStream>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<Self::AppendStream>, tonic::Status>,
+        > + Send;
         /// Appends one batch. Errors are returned as the status of the RPC.
         fn append_one(
             &self,
             request: tonic::Request<super::AppendRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::AppendResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::AppendResponse>, tonic::Status>,
+        > + Send;
         /// The responses of `read`.
-        type ReadStream: grpc::Stream<Item = Result<crate::read_response::ReadResponse, tonic::Status>> + Send + 'static;
+        type ReadStream: grpc::Stream<
+                Item = Result<crate::read_response::ReadResponse, tonic::Status>,
+            >
+            + Send
+            + 'static;
         /// Returns records from an offset on, as stored, until `max_records` or the end of the
         /// log. With `follow`, the stream does not end there, but waits for more records.
         fn read(
             &self,
             request: tonic::Request<super::ReadRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<Self::ReadStream>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<Self::ReadStream>, tonic::Status>,
+        > + Send;
         /// Returns the start and the end of a log.
         fn offsets(
             &self,
             request: tonic::Request<super::OffsetsRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::OffsetsResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::OffsetsResponse>, tonic::Status>,
+        > + Send;
         /// Returns the first record at or after a time.
         fn offset_at(
             &self,
             request: tonic::Request<super::OffsetAtRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::OffsetAtResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::OffsetAtResponse>, tonic::Status>,
+        > + Send;
         /// Moves a log's start forward. Records before it cannot be read any more.
         /// May be repeated: a start is never moved back.
         fn trim(
             &self,
             request: tonic::Request<super::TrimRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::TrimResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::TrimResponse>, tonic::Status>,
+        > + Send;
         /// Raises a log's writer epoch and returns the log's end. No append of an older epoch
         /// succeeds after that. Repeated with the same request id it gives the same answer.
         fn acquire_writer(
             &self,
             request: tonic::Request<super::AcquireWriterRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::AcquireWriterResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::AcquireWriterResponse>, tonic::Status>,
+        > + Send;
         /// Ends the lease of an acquisition, so that another client can take over at once. The
         /// epoch stays. May be repeated.
         fn release_writer(
             &self,
             request: tonic::Request<super::ReleaseWriterRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::ReleaseWriterResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ReleaseWriterResponse>, tonic::Status>,
+        > + Send;
         /// Returns the holder of a log's writer epoch, at once or after a change.
         fn describe_writer(
             &self,
             request: tonic::Request<super::DescribeWriterRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::DescribeWriterResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::DescribeWriterResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Settles the outcome of an append if it is unknown. If its batch was not appended, it
         /// never will be, because its producer's epoch is ended. May be repeated.
         fn resolve(
             &self,
             request: tonic::Request<super::ResolveRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::ResolveResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ResolveResponse>, tonic::Status>,
+        > + Send;
     }
     /// Passes calls to an implementation of [`Records`].
     #[derive(Debug)]
@@ -3519,60 +3954,121 @@ pub mod records_server {
     impl<T> RecordsServer<T> {
         /// Creates a server of `service`.
         pub fn new(service: T) -> Self {
-            Self { service: service.into(), max_message_bytes: None }
+            Self {
+                service: service.into(),
+                max_message_bytes: None,
+            }
         }
         /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
         pub fn max_decoding_message_size(self, limit: usize) -> Self {
-            Self { max_message_bytes: Some(limit), ..self }
+            Self {
+                max_message_bytes: Some(limit),
+                ..self
+            }
         }
     }
     impl<T> Clone for RecordsServer<T> {
         fn clone(&self) -> Self {
-            Self { service: self.service.clone(), ..*self }
+            Self {
+                service: self.service.clone(),
+                ..*self
+            }
         }
     }
     impl<T> tonic::server::NamedService for RecordsServer<T> {
         const NAME: &'static str = "quipu.v1.Records";
     }
-    impl<T: Records> grpc::Service<grpc::http::Request<tonic::body::Body>> for RecordsServer<T> {
+    impl<T: Records> grpc::Service<grpc::http::Request<tonic::body::Body>>
+    for RecordsServer<T> {
         type Response = grpc::http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = grpc::HttpAnswer;
-        fn poll_ready(&mut self, _: &mut std::task::Context<'_>) -> std::task::Poll<Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _: &mut std::task::Context<'_>,
+        ) -> std::task::Poll<Result<(), Self::Error>> {
             std::task::Poll::Ready(Ok(()))
         }
-        fn call(&mut self, request: grpc::http::Request<tonic::body::Body>) -> Self::Future {
+        fn call(
+            &mut self,
+            request: grpc::http::Request<tonic::body::Body>,
+        ) -> Self::Future {
             let service = self.service.clone();
-            let exchange = grpc::Exchange { request, max_message_bytes: self.max_message_bytes };
+            let exchange = grpc::Exchange {
+                request,
+                max_message_bytes: self.max_message_bytes,
+            };
             match exchange.request.uri().path() {
                 "/quipu.v1.Records/Append" => {
-                    exchange.streaming(service, |service, request| Box::pin(service.append(request)))
+                    exchange
+                        .streaming(
+                            service,
+                            |service, request| Box::pin(service.append(request)),
+                        )
                 }
                 "/quipu.v1.Records/AppendOne" => {
-                    exchange.unary(service, |service, request| Box::pin(service.append_one(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.append_one(request)),
+                        )
                 }
                 "/quipu.v1.Records/Read" => {
-                    exchange.server_streaming(service, |service, request| Box::pin(service.read(request)))
+                    exchange
+                        .server_streaming(
+                            service,
+                            |service, request| Box::pin(service.read(request)),
+                        )
                 }
                 "/quipu.v1.Records/Offsets" => {
-                    exchange.unary(service, |service, request| Box::pin(service.offsets(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.offsets(request)),
+                        )
                 }
                 "/quipu.v1.Records/OffsetAt" => {
-                    exchange.unary(service, |service, request| Box::pin(service.offset_at(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.offset_at(request)),
+                        )
                 }
-                "/quipu.v1.Records/Trim" => exchange.unary(service, |service, request| Box::pin(service.trim(request))),
+                "/quipu.v1.Records/Trim" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.trim(request)),
+                        )
+                }
                 "/quipu.v1.Records/AcquireWriter" => {
-                    exchange.unary(service, |service, request| Box::pin(service.acquire_writer(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.acquire_writer(request)),
+                        )
                 }
                 "/quipu.v1.Records/ReleaseWriter" => {
-                    exchange.unary(service, |service, request| Box::pin(service.release_writer(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.release_writer(request)),
+                        )
                 }
                 "/quipu.v1.Records/DescribeWriter" => {
-                    exchange.unary(service, |service, request| Box::pin(service.describe_writer(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.describe_writer(request)),
+                        )
                 }
                 "/quipu.v1.Records/Resolve" => {
-                    exchange.unary(service, |service, request| Box::pin(service.resolve(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.resolve(request)),
+                        )
                 }
                 _ => exchange.unimplemented(),
             }
@@ -3782,7 +4278,17 @@ pub struct ReplicaDescription {
 }
 /// Nested message and enum types in `ReplicaDescription`.
 pub mod replica_description {
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum Role {
         Unspecified = 0,
@@ -3814,7 +4320,17 @@ pub mod replica_description {
             }
         }
     }
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum State {
         Unspecified = 0,
@@ -3938,7 +4454,8 @@ pub struct Move {
     pub obstacle: ::prost::alloc::string::String,
 }
 /// Logs and internal groups that have a problem.
-#[derive(Eq, Clone, PartialEq, ::prost::Message)]
+#[derive(Eq)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GroupProblems {
     #[prost(uint64, tag = "1")]
     pub count: u64,
@@ -4026,7 +4543,17 @@ pub struct NodeStatus {
 }
 /// Nested message and enum types in `NodeStatus`.
 pub mod node_status {
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum State {
         Unspecified = 0,
@@ -4352,39 +4879,56 @@ pub mod cluster_server {
         fn create_log(
             &self,
             request: tonic::Request<super::CreateLogRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::CreateLogResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::CreateLogResponse>, tonic::Status>,
+        > + Send;
         /// Changes a log's configuration. Each replica applies it once its node has received the
         /// change. Replicas are added or dropped afterwards, one at a time.
         fn alter_log(
             &self,
             request: tonic::Request<super::AlterLogRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::AlterLogResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::AlterLogResponse>, tonic::Status>,
+        > + Send;
         /// Deletes a log with all its records. Its name is free at once, and a new log
         /// of that name has another id.
         fn delete_log(
             &self,
             request: tonic::Request<super::DeleteLogRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::DeleteLogResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::DeleteLogResponse>, tonic::Status>,
+        > + Send;
         /// Lists logs by name, in pages.
         fn list_logs(
             &self,
             request: tonic::Request<super::ListLogsRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::ListLogsResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ListLogsResponse>, tonic::Status>,
+        > + Send;
         /// Describes a log and each of its replicas.
         fn describe_log(
             &self,
             request: tonic::Request<super::DescribeLogRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::DescribeLogResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::DescribeLogResponse>, tonic::Status>,
+        > + Send;
         /// Returns the state of the nodes, and the number of logs.
         fn status(
             &self,
             request: tonic::Request<super::StatusRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::StatusResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::StatusResponse>, tonic::Status>,
+        > + Send;
         /// Allocates a new producer id.
         fn allocate_producer(
             &self,
             request: tonic::Request<super::AllocateProducerRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::AllocateProducerResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::AllocateProducerResponse>,
+                tonic::Status,
+            >,
+        > + Send;
     }
     /// Passes calls to an implementation of [`Cluster`].
     #[derive(Debug)]
@@ -4395,53 +4939,102 @@ pub mod cluster_server {
     impl<T> ClusterServer<T> {
         /// Creates a server of `service`.
         pub fn new(service: T) -> Self {
-            Self { service: service.into(), max_message_bytes: None }
+            Self {
+                service: service.into(),
+                max_message_bytes: None,
+            }
         }
         /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
         pub fn max_decoding_message_size(self, limit: usize) -> Self {
-            Self { max_message_bytes: Some(limit), ..self }
+            Self {
+                max_message_bytes: Some(limit),
+                ..self
+            }
         }
     }
     impl<T> Clone for ClusterServer<T> {
         fn clone(&self) -> Self {
-            Self { service: self.service.clone(), ..*self }
+            Self {
+                service: self.service.clone(),
+                ..*self
+            }
         }
     }
     impl<T> tonic::server::NamedService for ClusterServer<T> {
         const NAME: &'static str = "quipu.v1.Cluster";
     }
-    impl<T: Cluster> grpc::Service<grpc::http::Request<tonic::body::Body>> for ClusterServer<T> {
+    impl<T: Cluster> grpc::Service<grpc::http::Request<tonic::body::Body>>
+    for ClusterServer<T> {
         type Response = grpc::http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = grpc::HttpAnswer;
-        fn poll_ready(&mut self, _: &mut std::task::Context<'_>) -> std::task::Poll<Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _: &mut std::task::Context<'_>,
+        ) -> std::task::Poll<Result<(), Self::Error>> {
             std::task::Poll::Ready(Ok(()))
         }
-        fn call(&mut self, request: grpc::http::Request<tonic::body::Body>) -> Self::Future {
+        fn call(
+            &mut self,
+            request: grpc::http::Request<tonic::body::Body>,
+        ) -> Self::Future {
             let service = self.service.clone();
-            let exchange = grpc::Exchange { request, max_message_bytes: self.max_message_bytes };
+            let exchange = grpc::Exchange {
+                request,
+                max_message_bytes: self.max_message_bytes,
+            };
             match exchange.request.uri().path() {
                 "/quipu.v1.Cluster/CreateLog" => {
-                    exchange.unary(service, |service, request| Box::pin(service.create_log(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.create_log(request)),
+                        )
                 }
                 "/quipu.v1.Cluster/AlterLog" => {
-                    exchange.unary(service, |service, request| Box::pin(service.alter_log(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.alter_log(request)),
+                        )
                 }
                 "/quipu.v1.Cluster/DeleteLog" => {
-                    exchange.unary(service, |service, request| Box::pin(service.delete_log(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.delete_log(request)),
+                        )
                 }
                 "/quipu.v1.Cluster/ListLogs" => {
-                    exchange.unary(service, |service, request| Box::pin(service.list_logs(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.list_logs(request)),
+                        )
                 }
                 "/quipu.v1.Cluster/DescribeLog" => {
-                    exchange.unary(service, |service, request| Box::pin(service.describe_log(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.describe_log(request)),
+                        )
                 }
                 "/quipu.v1.Cluster/Status" => {
-                    exchange.unary(service, |service, request| Box::pin(service.status(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.status(request)),
+                        )
                 }
                 "/quipu.v1.Cluster/AllocateProducer" => {
-                    exchange.unary(service, |service, request| Box::pin(service.allocate_producer(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(
+                                service.allocate_producer(request),
+                            ),
+                        )
                 }
                 _ => exchange.unimplemented(),
             }
@@ -4504,7 +5097,12 @@ pub mod operator_server {
         fn change_log_filter(
             &self,
             request: tonic::Request<super::ChangeLogFilterRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::ChangeLogFilterResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::ChangeLogFilterResponse>,
+                tonic::Status,
+            >,
+        > + Send;
     }
     /// Passes calls to an implementation of [`Operator`].
     #[derive(Debug)]
@@ -4515,35 +5113,60 @@ pub mod operator_server {
     impl<T> OperatorServer<T> {
         /// Creates a server of `service`.
         pub fn new(service: T) -> Self {
-            Self { service: service.into(), max_message_bytes: None }
+            Self {
+                service: service.into(),
+                max_message_bytes: None,
+            }
         }
         /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
         pub fn max_decoding_message_size(self, limit: usize) -> Self {
-            Self { max_message_bytes: Some(limit), ..self }
+            Self {
+                max_message_bytes: Some(limit),
+                ..self
+            }
         }
     }
     impl<T> Clone for OperatorServer<T> {
         fn clone(&self) -> Self {
-            Self { service: self.service.clone(), ..*self }
+            Self {
+                service: self.service.clone(),
+                ..*self
+            }
         }
     }
     impl<T> tonic::server::NamedService for OperatorServer<T> {
         const NAME: &'static str = "quipu.v1.Operator";
     }
-    impl<T: Operator> grpc::Service<grpc::http::Request<tonic::body::Body>> for OperatorServer<T> {
+    impl<T: Operator> grpc::Service<grpc::http::Request<tonic::body::Body>>
+    for OperatorServer<T> {
         type Response = grpc::http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = grpc::HttpAnswer;
-        fn poll_ready(&mut self, _: &mut std::task::Context<'_>) -> std::task::Poll<Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _: &mut std::task::Context<'_>,
+        ) -> std::task::Poll<Result<(), Self::Error>> {
             std::task::Poll::Ready(Ok(()))
         }
-        fn call(&mut self, request: grpc::http::Request<tonic::body::Body>) -> Self::Future {
+        fn call(
+            &mut self,
+            request: grpc::http::Request<tonic::body::Body>,
+        ) -> Self::Future {
             let service = self.service.clone();
-            let exchange = grpc::Exchange { request, max_message_bytes: self.max_message_bytes };
+            let exchange = grpc::Exchange {
+                request,
+                max_message_bytes: self.max_message_bytes,
+            };
             match exchange.request.uri().path() {
                 "/quipu.v1.Operator/ChangeLogFilter" => {
-                    exchange.unary(service, |service, request| Box::pin(service.change_log_filter(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(
+                                service.change_log_filter(request),
+                            ),
+                        )
                 }
                 _ => exchange.unimplemented(),
             }
@@ -4719,7 +5342,17 @@ pub struct RebalanceStep {
 }
 /// Nested message and enum types in `RebalanceStep`.
 pub mod rebalance_step {
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum Goal {
         /// Spreads the log over more zones.
@@ -4959,48 +5592,69 @@ pub mod placement_server {
         fn describe_placement(
             &self,
             request: tonic::Request<super::DescribePlacementRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::DescribePlacementResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::DescribePlacementResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Drains a node, removes it, or makes it active again.
         fn change_node(
             &self,
             request: tonic::Request<super::ChangeNodeRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::PlacementChanged>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::PlacementChanged>, tonic::Status>,
+        > + Send;
         /// Tells which groups would lose their majority if nodes were stopped now. Changes nothing.
         fn may_stop(
             &self,
             request: tonic::Request<super::MayStopRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::MayStopResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::MayStopResponse>, tonic::Status>,
+        > + Send;
         /// Moves a log's replica to another node.
         fn move_log(
             &self,
             request: tonic::Request<super::MoveLogRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::PlacementChanged>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::PlacementChanged>, tonic::Status>,
+        > + Send;
         /// Reverses a move.
         fn cancel_move(
             &self,
             request: tonic::Request<super::CancelMoveRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::PlacementChanged>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::PlacementChanged>, tonic::Status>,
+        > + Send;
         /// Transfers a log's leadership, and returns once its leader has given it up. The node becomes the
         /// log's preferred leader.
         fn lead_log(
             &self,
             request: tonic::Request<super::LeadLogRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::PlacementChanged>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::PlacementChanged>, tonic::Status>,
+        > + Send;
         /// Changes the fields of the policy that are set.
         fn change_policy(
             &self,
             request: tonic::Request<super::PlacementPolicy>,
-        ) -> impl Future<Output = Result<tonic::Response<super::PlacementChanged>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::PlacementChanged>, tonic::Status>,
+        > + Send;
         /// Returns the steps that would balance the cluster, after the moves in progress. Changes nothing.
         fn plan_rebalance(
             &self,
             request: tonic::Request<super::RebalanceRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::RebalancePlan>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::RebalancePlan>, tonic::Status>,
+        > + Send;
         /// Begins to balance now, whatever the policy says. Refused unless all active nodes are up.
         fn rebalance(
             &self,
             request: tonic::Request<super::RebalanceRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::PlacementChanged>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::PlacementChanged>, tonic::Status>,
+        > + Send;
     }
     /// Passes calls to an implementation of [`Placement`].
     #[derive(Debug)]
@@ -5011,59 +5665,116 @@ pub mod placement_server {
     impl<T> PlacementServer<T> {
         /// Creates a server of `service`.
         pub fn new(service: T) -> Self {
-            Self { service: service.into(), max_message_bytes: None }
+            Self {
+                service: service.into(),
+                max_message_bytes: None,
+            }
         }
         /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
         pub fn max_decoding_message_size(self, limit: usize) -> Self {
-            Self { max_message_bytes: Some(limit), ..self }
+            Self {
+                max_message_bytes: Some(limit),
+                ..self
+            }
         }
     }
     impl<T> Clone for PlacementServer<T> {
         fn clone(&self) -> Self {
-            Self { service: self.service.clone(), ..*self }
+            Self {
+                service: self.service.clone(),
+                ..*self
+            }
         }
     }
     impl<T> tonic::server::NamedService for PlacementServer<T> {
         const NAME: &'static str = "quipu.v1.Placement";
     }
-    impl<T: Placement> grpc::Service<grpc::http::Request<tonic::body::Body>> for PlacementServer<T> {
+    impl<T: Placement> grpc::Service<grpc::http::Request<tonic::body::Body>>
+    for PlacementServer<T> {
         type Response = grpc::http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = grpc::HttpAnswer;
-        fn poll_ready(&mut self, _: &mut std::task::Context<'_>) -> std::task::Poll<Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _: &mut std::task::Context<'_>,
+        ) -> std::task::Poll<Result<(), Self::Error>> {
             std::task::Poll::Ready(Ok(()))
         }
-        fn call(&mut self, request: grpc::http::Request<tonic::body::Body>) -> Self::Future {
+        fn call(
+            &mut self,
+            request: grpc::http::Request<tonic::body::Body>,
+        ) -> Self::Future {
             let service = self.service.clone();
-            let exchange = grpc::Exchange { request, max_message_bytes: self.max_message_bytes };
+            let exchange = grpc::Exchange {
+                request,
+                max_message_bytes: self.max_message_bytes,
+            };
             match exchange.request.uri().path() {
                 "/quipu.v1.Placement/DescribePlacement" => {
-                    exchange.unary(service, |service, request| Box::pin(service.describe_placement(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(
+                                service.describe_placement(request),
+                            ),
+                        )
                 }
                 "/quipu.v1.Placement/ChangeNode" => {
-                    exchange.unary(service, |service, request| Box::pin(service.change_node(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.change_node(request)),
+                        )
                 }
                 "/quipu.v1.Placement/MayStop" => {
-                    exchange.unary(service, |service, request| Box::pin(service.may_stop(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.may_stop(request)),
+                        )
                 }
                 "/quipu.v1.Placement/MoveLog" => {
-                    exchange.unary(service, |service, request| Box::pin(service.move_log(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.move_log(request)),
+                        )
                 }
                 "/quipu.v1.Placement/CancelMove" => {
-                    exchange.unary(service, |service, request| Box::pin(service.cancel_move(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.cancel_move(request)),
+                        )
                 }
                 "/quipu.v1.Placement/LeadLog" => {
-                    exchange.unary(service, |service, request| Box::pin(service.lead_log(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.lead_log(request)),
+                        )
                 }
                 "/quipu.v1.Placement/ChangePolicy" => {
-                    exchange.unary(service, |service, request| Box::pin(service.change_policy(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.change_policy(request)),
+                        )
                 }
                 "/quipu.v1.Placement/PlanRebalance" => {
-                    exchange.unary(service, |service, request| Box::pin(service.plan_rebalance(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.plan_rebalance(request)),
+                        )
                 }
                 "/quipu.v1.Placement/Rebalance" => {
-                    exchange.unary(service, |service, request| Box::pin(service.rebalance(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.rebalance(request)),
+                        )
                 }
                 _ => exchange.unimplemented(),
             }
@@ -5376,35 +6087,65 @@ pub mod reader_groups_server {
         fn join(
             &self,
             request: tonic::Request<super::JoinReaderGroupRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::JoinReaderGroupResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::JoinReaderGroupResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Reports that a member is alive, and which logs it has released. Returns the logs of
         /// the member: at once if they have changed since the generation in the request,
         /// otherwise after `wait_ms`.
         fn heartbeat(
             &self,
             request: tonic::Request<super::ReaderHeartbeatRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::ReaderHeartbeatResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::ReaderHeartbeatResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Ends a membership. The member's logs are assigned to others at once. May be repeated.
         fn leave(
             &self,
             request: tonic::Request<super::LeaveReaderGroupRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::LeaveReaderGroupResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::LeaveReaderGroupResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Describes a group: its members, and the logs of each.
         fn describe(
             &self,
             request: tonic::Request<super::DescribeReaderGroupRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::DescribeReaderGroupResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::DescribeReaderGroupResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Lists the groups of one coordinator by name, in pages.
         fn list(
             &self,
             request: tonic::Request<super::ListReaderGroupsRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::ListReaderGroupsResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::ListReaderGroupsResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Deletes a group with its members. Its positions are cursors in the logs, and remain.
         /// May be repeated.
         fn delete(
             &self,
             request: tonic::Request<super::DeleteReaderGroupRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::DeleteReaderGroupResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::DeleteReaderGroupResponse>,
+                tonic::Status,
+            >,
+        > + Send;
     }
     /// Passes calls to an implementation of [`ReaderGroups`].
     #[derive(Debug)]
@@ -5415,50 +6156,93 @@ pub mod reader_groups_server {
     impl<T> ReaderGroupsServer<T> {
         /// Creates a server of `service`.
         pub fn new(service: T) -> Self {
-            Self { service: service.into(), max_message_bytes: None }
+            Self {
+                service: service.into(),
+                max_message_bytes: None,
+            }
         }
         /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
         pub fn max_decoding_message_size(self, limit: usize) -> Self {
-            Self { max_message_bytes: Some(limit), ..self }
+            Self {
+                max_message_bytes: Some(limit),
+                ..self
+            }
         }
     }
     impl<T> Clone for ReaderGroupsServer<T> {
         fn clone(&self) -> Self {
-            Self { service: self.service.clone(), ..*self }
+            Self {
+                service: self.service.clone(),
+                ..*self
+            }
         }
     }
     impl<T> tonic::server::NamedService for ReaderGroupsServer<T> {
         const NAME: &'static str = "quipu.v1.ReaderGroups";
     }
-    impl<T: ReaderGroups> grpc::Service<grpc::http::Request<tonic::body::Body>> for ReaderGroupsServer<T> {
+    impl<T: ReaderGroups> grpc::Service<grpc::http::Request<tonic::body::Body>>
+    for ReaderGroupsServer<T> {
         type Response = grpc::http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = grpc::HttpAnswer;
-        fn poll_ready(&mut self, _: &mut std::task::Context<'_>) -> std::task::Poll<Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _: &mut std::task::Context<'_>,
+        ) -> std::task::Poll<Result<(), Self::Error>> {
             std::task::Poll::Ready(Ok(()))
         }
-        fn call(&mut self, request: grpc::http::Request<tonic::body::Body>) -> Self::Future {
+        fn call(
+            &mut self,
+            request: grpc::http::Request<tonic::body::Body>,
+        ) -> Self::Future {
             let service = self.service.clone();
-            let exchange = grpc::Exchange { request, max_message_bytes: self.max_message_bytes };
+            let exchange = grpc::Exchange {
+                request,
+                max_message_bytes: self.max_message_bytes,
+            };
             match exchange.request.uri().path() {
                 "/quipu.v1.ReaderGroups/Join" => {
-                    exchange.unary(service, |service, request| Box::pin(service.join(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.join(request)),
+                        )
                 }
                 "/quipu.v1.ReaderGroups/Heartbeat" => {
-                    exchange.unary(service, |service, request| Box::pin(service.heartbeat(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.heartbeat(request)),
+                        )
                 }
                 "/quipu.v1.ReaderGroups/Leave" => {
-                    exchange.unary(service, |service, request| Box::pin(service.leave(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.leave(request)),
+                        )
                 }
                 "/quipu.v1.ReaderGroups/Describe" => {
-                    exchange.unary(service, |service, request| Box::pin(service.describe(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.describe(request)),
+                        )
                 }
                 "/quipu.v1.ReaderGroups/List" => {
-                    exchange.unary(service, |service, request| Box::pin(service.list(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.list(request)),
+                        )
                 }
                 "/quipu.v1.ReaderGroups/Delete" => {
-                    exchange.unary(service, |service, request| Box::pin(service.delete(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.delete(request)),
+                        )
                 }
                 _ => exchange.unimplemented(),
             }
@@ -5769,37 +6553,51 @@ pub mod topics_server {
         fn create_topic(
             &self,
             request: tonic::Request<super::CreateTopicRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::TopicChanged>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::TopicChanged>, tonic::Status>,
+        > + Send;
         /// Changes all partitions at once, or adds partitions.
         fn alter_topic(
             &self,
             request: tonic::Request<super::AlterTopicRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::TopicChanged>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::TopicChanged>, tonic::Status>,
+        > + Send;
         /// Deletes all partitions with their records.
         fn delete_topic(
             &self,
             request: tonic::Request<super::DeleteTopicRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::TopicChanged>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::TopicChanged>, tonic::Status>,
+        > + Send;
         /// Lists the topics by name, in pages.
         fn list_topics(
             &self,
             request: tonic::Request<super::ListTopicsRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::ListTopicsResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ListTopicsResponse>, tonic::Status>,
+        > + Send;
         /// Describes a topic and its partitions. Wakes no log.
         fn describe_topic(
             &self,
             request: tonic::Request<super::DescribeTopicRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::DescribeTopicResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::DescribeTopicResponse>, tonic::Status>,
+        > + Send;
         /// Returns the cluster's defaults for topics.
         fn describe_topic_defaults(
             &self,
             request: tonic::Request<super::DescribeTopicDefaultsRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::TopicDefaults>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::TopicDefaults>, tonic::Status>,
+        > + Send;
         /// Changes defaults, and with them the topics that follow them. A lower retention deletes records.
         fn change_topic_defaults(
             &self,
             request: tonic::Request<super::ChangeTopicDefaultsRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::TopicDefaultsChanged>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::TopicDefaultsChanged>, tonic::Status>,
+        > + Send;
     }
     /// Passes calls to an implementation of [`Topics`].
     #[derive(Debug)]
@@ -5810,53 +6608,104 @@ pub mod topics_server {
     impl<T> TopicsServer<T> {
         /// Creates a server of `service`.
         pub fn new(service: T) -> Self {
-            Self { service: service.into(), max_message_bytes: None }
+            Self {
+                service: service.into(),
+                max_message_bytes: None,
+            }
         }
         /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
         pub fn max_decoding_message_size(self, limit: usize) -> Self {
-            Self { max_message_bytes: Some(limit), ..self }
+            Self {
+                max_message_bytes: Some(limit),
+                ..self
+            }
         }
     }
     impl<T> Clone for TopicsServer<T> {
         fn clone(&self) -> Self {
-            Self { service: self.service.clone(), ..*self }
+            Self {
+                service: self.service.clone(),
+                ..*self
+            }
         }
     }
     impl<T> tonic::server::NamedService for TopicsServer<T> {
         const NAME: &'static str = "quipu.v1.Topics";
     }
-    impl<T: Topics> grpc::Service<grpc::http::Request<tonic::body::Body>> for TopicsServer<T> {
+    impl<T: Topics> grpc::Service<grpc::http::Request<tonic::body::Body>>
+    for TopicsServer<T> {
         type Response = grpc::http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = grpc::HttpAnswer;
-        fn poll_ready(&mut self, _: &mut std::task::Context<'_>) -> std::task::Poll<Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _: &mut std::task::Context<'_>,
+        ) -> std::task::Poll<Result<(), Self::Error>> {
             std::task::Poll::Ready(Ok(()))
         }
-        fn call(&mut self, request: grpc::http::Request<tonic::body::Body>) -> Self::Future {
+        fn call(
+            &mut self,
+            request: grpc::http::Request<tonic::body::Body>,
+        ) -> Self::Future {
             let service = self.service.clone();
-            let exchange = grpc::Exchange { request, max_message_bytes: self.max_message_bytes };
+            let exchange = grpc::Exchange {
+                request,
+                max_message_bytes: self.max_message_bytes,
+            };
             match exchange.request.uri().path() {
                 "/quipu.v1.Topics/CreateTopic" => {
-                    exchange.unary(service, |service, request| Box::pin(service.create_topic(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.create_topic(request)),
+                        )
                 }
                 "/quipu.v1.Topics/AlterTopic" => {
-                    exchange.unary(service, |service, request| Box::pin(service.alter_topic(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.alter_topic(request)),
+                        )
                 }
                 "/quipu.v1.Topics/DeleteTopic" => {
-                    exchange.unary(service, |service, request| Box::pin(service.delete_topic(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.delete_topic(request)),
+                        )
                 }
                 "/quipu.v1.Topics/ListTopics" => {
-                    exchange.unary(service, |service, request| Box::pin(service.list_topics(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.list_topics(request)),
+                        )
                 }
                 "/quipu.v1.Topics/DescribeTopic" => {
-                    exchange.unary(service, |service, request| Box::pin(service.describe_topic(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.describe_topic(request)),
+                        )
                 }
                 "/quipu.v1.Topics/DescribeTopicDefaults" => {
-                    exchange.unary(service, |service, request| Box::pin(service.describe_topic_defaults(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(
+                                service.describe_topic_defaults(request),
+                            ),
+                        )
                 }
                 "/quipu.v1.Topics/ChangeTopicDefaults" => {
-                    exchange.unary(service, |service, request| Box::pin(service.change_topic_defaults(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(
+                                service.change_topic_defaults(request),
+                            ),
+                        )
                 }
                 _ => exchange.unimplemented(),
             }
@@ -6025,7 +6874,9 @@ impl ConsumerGroupState {
         match value {
             "CONSUMER_GROUP_STATE_EMPTY" => Some(Self::Empty),
             "CONSUMER_GROUP_STATE_PREPARING_REBALANCE" => Some(Self::PreparingRebalance),
-            "CONSUMER_GROUP_STATE_COMPLETING_REBALANCE" => Some(Self::CompletingRebalance),
+            "CONSUMER_GROUP_STATE_COMPLETING_REBALANCE" => {
+                Some(Self::CompletingRebalance)
+            }
             "CONSUMER_GROUP_STATE_STABLE" => Some(Self::Stable),
             _ => None,
         }
@@ -6116,22 +6967,36 @@ pub mod consumer_groups_server {
         fn list_consumer_groups(
             &self,
             request: tonic::Request<super::ListConsumerGroupsRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::ListConsumerGroupsResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::ListConsumerGroupsResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Describes a group with its members and offsets. Wakes no log.
         fn describe_consumer_group(
             &self,
             request: tonic::Request<super::DescribeConsumerGroupRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::DescribeConsumerGroupResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::DescribeConsumerGroupResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Sets offsets of a group without members. Creates the group if it does not exist.
         fn seek_consumer_group(
             &self,
             request: tonic::Request<super::SeekConsumerGroupRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::ConsumerGroupChanged>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ConsumerGroupChanged>, tonic::Status>,
+        > + Send;
         /// Deletes a group without members, with its offsets.
         fn delete_consumer_group(
             &self,
             request: tonic::Request<super::DeleteConsumerGroupRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::ConsumerGroupChanged>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ConsumerGroupChanged>, tonic::Status>,
+        > + Send;
     }
     /// Passes calls to an implementation of [`ConsumerGroups`].
     #[derive(Debug)]
@@ -6142,44 +7007,87 @@ pub mod consumer_groups_server {
     impl<T> ConsumerGroupsServer<T> {
         /// Creates a server of `service`.
         pub fn new(service: T) -> Self {
-            Self { service: service.into(), max_message_bytes: None }
+            Self {
+                service: service.into(),
+                max_message_bytes: None,
+            }
         }
         /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
         pub fn max_decoding_message_size(self, limit: usize) -> Self {
-            Self { max_message_bytes: Some(limit), ..self }
+            Self {
+                max_message_bytes: Some(limit),
+                ..self
+            }
         }
     }
     impl<T> Clone for ConsumerGroupsServer<T> {
         fn clone(&self) -> Self {
-            Self { service: self.service.clone(), ..*self }
+            Self {
+                service: self.service.clone(),
+                ..*self
+            }
         }
     }
     impl<T> tonic::server::NamedService for ConsumerGroupsServer<T> {
         const NAME: &'static str = "quipu.v1.ConsumerGroups";
     }
-    impl<T: ConsumerGroups> grpc::Service<grpc::http::Request<tonic::body::Body>> for ConsumerGroupsServer<T> {
+    impl<T: ConsumerGroups> grpc::Service<grpc::http::Request<tonic::body::Body>>
+    for ConsumerGroupsServer<T> {
         type Response = grpc::http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = grpc::HttpAnswer;
-        fn poll_ready(&mut self, _: &mut std::task::Context<'_>) -> std::task::Poll<Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _: &mut std::task::Context<'_>,
+        ) -> std::task::Poll<Result<(), Self::Error>> {
             std::task::Poll::Ready(Ok(()))
         }
-        fn call(&mut self, request: grpc::http::Request<tonic::body::Body>) -> Self::Future {
+        fn call(
+            &mut self,
+            request: grpc::http::Request<tonic::body::Body>,
+        ) -> Self::Future {
             let service = self.service.clone();
-            let exchange = grpc::Exchange { request, max_message_bytes: self.max_message_bytes };
+            let exchange = grpc::Exchange {
+                request,
+                max_message_bytes: self.max_message_bytes,
+            };
             match exchange.request.uri().path() {
                 "/quipu.v1.ConsumerGroups/ListConsumerGroups" => {
-                    exchange.unary(service, |service, request| Box::pin(service.list_consumer_groups(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(
+                                service.list_consumer_groups(request),
+                            ),
+                        )
                 }
                 "/quipu.v1.ConsumerGroups/DescribeConsumerGroup" => {
-                    exchange.unary(service, |service, request| Box::pin(service.describe_consumer_group(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(
+                                service.describe_consumer_group(request),
+                            ),
+                        )
                 }
                 "/quipu.v1.ConsumerGroups/SeekConsumerGroup" => {
-                    exchange.unary(service, |service, request| Box::pin(service.seek_consumer_group(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(
+                                service.seek_consumer_group(request),
+                            ),
+                        )
                 }
                 "/quipu.v1.ConsumerGroups/DeleteConsumerGroup" => {
-                    exchange.unary(service, |service, request| Box::pin(service.delete_consumer_group(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(
+                                service.delete_consumer_group(request),
+                            ),
+                        )
                 }
                 _ => exchange.unimplemented(),
             }
@@ -6608,48 +7516,69 @@ pub mod backups_server {
         fn check_readable(
             &self,
             request: tonic::Request<super::CheckReadableRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::CheckReadableResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::CheckReadableResponse>, tonic::Status>,
+        > + Send;
         /// Returns the users, the revoked keys and the defaults of topics.
         fn export_cluster(
             &self,
             request: tonic::Request<super::ExportClusterRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::ExportClusterResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ExportClusterResponse>, tonic::Status>,
+        > + Send;
         /// Adds those of them that the cluster lacks, and skips all ids that the original can have issued.
         fn import_cluster(
             &self,
             request: tonic::Request<super::ImportClusterRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::ImportClusterResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ImportClusterResponse>, tonic::Status>,
+        > + Send;
         /// Returns the state of a log without its records, as of one moment. Does not wake the log.
         fn export_log(
             &self,
             request: tonic::Request<super::ExportLogRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::ExportLogResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ExportLogResponse>, tonic::Status>,
+        > + Send;
         /// Fixes which transactions a backup has: those that were committed at one moment, at all coordinators. Also returns
         /// the offsets of consumer groups as of that moment. New commits wait meanwhile, usually for a few milliseconds.
         fn cut_transactions(
             &self,
             request: tonic::Request<super::CutTransactionsRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::CutTransactionsResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::CutTransactionsResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Returns batches as they were at such a cut, also beyond the last stable offset.
         fn export_records(
             &self,
             request: tonic::Request<super::ExportRecordsRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::ExportRecordsResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ExportRecordsResponse>, tonic::Status>,
+        > + Send;
         /// Returns the times at which records were appended.
         fn export_times(
             &self,
             request: tonic::Request<super::ExportTimesRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::ExportTimesResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ExportTimesResponse>, tonic::Status>,
+        > + Send;
         /// Adds batches with their offsets to a log that has the setting `restoring`.
         fn import_records(
             &self,
             request: tonic::Request<super::ImportRecordsRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::ImportRecordsResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ImportRecordsResponse>, tonic::Status>,
+        > + Send;
         /// Gives such a log its cursors and a new writer epoch. It accepts no further imports.
         fn import_log(
             &self,
             request: tonic::Request<super::ImportLogRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::ImportLogResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ImportLogResponse>, tonic::Status>,
+        > + Send;
     }
     /// Passes calls to an implementation of [`Backups`].
     #[derive(Debug)]
@@ -6660,59 +7589,116 @@ pub mod backups_server {
     impl<T> BackupsServer<T> {
         /// Creates a server of `service`.
         pub fn new(service: T) -> Self {
-            Self { service: service.into(), max_message_bytes: None }
+            Self {
+                service: service.into(),
+                max_message_bytes: None,
+            }
         }
         /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
         pub fn max_decoding_message_size(self, limit: usize) -> Self {
-            Self { max_message_bytes: Some(limit), ..self }
+            Self {
+                max_message_bytes: Some(limit),
+                ..self
+            }
         }
     }
     impl<T> Clone for BackupsServer<T> {
         fn clone(&self) -> Self {
-            Self { service: self.service.clone(), ..*self }
+            Self {
+                service: self.service.clone(),
+                ..*self
+            }
         }
     }
     impl<T> tonic::server::NamedService for BackupsServer<T> {
         const NAME: &'static str = "quipu.v1.Backups";
     }
-    impl<T: Backups> grpc::Service<grpc::http::Request<tonic::body::Body>> for BackupsServer<T> {
+    impl<T: Backups> grpc::Service<grpc::http::Request<tonic::body::Body>>
+    for BackupsServer<T> {
         type Response = grpc::http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = grpc::HttpAnswer;
-        fn poll_ready(&mut self, _: &mut std::task::Context<'_>) -> std::task::Poll<Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _: &mut std::task::Context<'_>,
+        ) -> std::task::Poll<Result<(), Self::Error>> {
             std::task::Poll::Ready(Ok(()))
         }
-        fn call(&mut self, request: grpc::http::Request<tonic::body::Body>) -> Self::Future {
+        fn call(
+            &mut self,
+            request: grpc::http::Request<tonic::body::Body>,
+        ) -> Self::Future {
             let service = self.service.clone();
-            let exchange = grpc::Exchange { request, max_message_bytes: self.max_message_bytes };
+            let exchange = grpc::Exchange {
+                request,
+                max_message_bytes: self.max_message_bytes,
+            };
             match exchange.request.uri().path() {
                 "/quipu.v1.Backups/CheckReadable" => {
-                    exchange.unary(service, |service, request| Box::pin(service.check_readable(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.check_readable(request)),
+                        )
                 }
                 "/quipu.v1.Backups/ExportCluster" => {
-                    exchange.unary(service, |service, request| Box::pin(service.export_cluster(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.export_cluster(request)),
+                        )
                 }
                 "/quipu.v1.Backups/ImportCluster" => {
-                    exchange.unary(service, |service, request| Box::pin(service.import_cluster(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.import_cluster(request)),
+                        )
                 }
                 "/quipu.v1.Backups/ExportLog" => {
-                    exchange.unary(service, |service, request| Box::pin(service.export_log(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.export_log(request)),
+                        )
                 }
                 "/quipu.v1.Backups/CutTransactions" => {
-                    exchange.unary(service, |service, request| Box::pin(service.cut_transactions(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(
+                                service.cut_transactions(request),
+                            ),
+                        )
                 }
                 "/quipu.v1.Backups/ExportRecords" => {
-                    exchange.unary(service, |service, request| Box::pin(service.export_records(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.export_records(request)),
+                        )
                 }
                 "/quipu.v1.Backups/ExportTimes" => {
-                    exchange.unary(service, |service, request| Box::pin(service.export_times(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.export_times(request)),
+                        )
                 }
                 "/quipu.v1.Backups/ImportRecords" => {
-                    exchange.unary(service, |service, request| Box::pin(service.import_records(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.import_records(request)),
+                        )
                 }
                 "/quipu.v1.Backups/ImportLog" => {
-                    exchange.unary(service, |service, request| Box::pin(service.import_log(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.import_log(request)),
+                        )
                 }
                 _ => exchange.unimplemented(),
             }
@@ -6909,28 +7895,41 @@ pub mod tiers_server {
         fn check_tier(
             &self,
             request: tonic::Request<super::CheckTierRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::CheckTierResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::CheckTierResponse>, tonic::Status>,
+        > + Send;
         /// Encrypts some objects of a log with the first key of the nodes, and then checks them. All nodes have to run, and
         /// to have the same first key.
         fn rekey_tier(
             &self,
             request: tonic::Request<super::RekeyTierRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::CheckTierResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::CheckTierResponse>, tonic::Status>,
+        > + Send;
         /// Writes a lost object again, if the batches are exactly those that it had.
         fn refill_tier(
             &self,
             request: tonic::Request<super::RefillTierRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::RefillTierResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::RefillTierResponse>, tonic::Status>,
+        > + Send;
         /// Gives up lost records. Readers skip their offsets from then on.
         fn accept_loss(
             &self,
             request: tonic::Request<super::AcceptLossRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::AcceptLossResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::AcceptLossResponse>, tonic::Status>,
+        > + Send;
         /// Gives the cluster's store a new identity, with the first key of the nodes.
         fn write_store_identity(
             &self,
             request: tonic::Request<super::WriteStoreIdentityRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::WriteStoreIdentityResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::WriteStoreIdentityResponse>,
+                tonic::Status,
+            >,
+        > + Send;
     }
     /// Passes calls to an implementation of [`Tiers`].
     #[derive(Debug)]
@@ -6941,47 +7940,88 @@ pub mod tiers_server {
     impl<T> TiersServer<T> {
         /// Creates a server of `service`.
         pub fn new(service: T) -> Self {
-            Self { service: service.into(), max_message_bytes: None }
+            Self {
+                service: service.into(),
+                max_message_bytes: None,
+            }
         }
         /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
         pub fn max_decoding_message_size(self, limit: usize) -> Self {
-            Self { max_message_bytes: Some(limit), ..self }
+            Self {
+                max_message_bytes: Some(limit),
+                ..self
+            }
         }
     }
     impl<T> Clone for TiersServer<T> {
         fn clone(&self) -> Self {
-            Self { service: self.service.clone(), ..*self }
+            Self {
+                service: self.service.clone(),
+                ..*self
+            }
         }
     }
     impl<T> tonic::server::NamedService for TiersServer<T> {
         const NAME: &'static str = "quipu.v1.Tiers";
     }
-    impl<T: Tiers> grpc::Service<grpc::http::Request<tonic::body::Body>> for TiersServer<T> {
+    impl<T: Tiers> grpc::Service<grpc::http::Request<tonic::body::Body>>
+    for TiersServer<T> {
         type Response = grpc::http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = grpc::HttpAnswer;
-        fn poll_ready(&mut self, _: &mut std::task::Context<'_>) -> std::task::Poll<Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _: &mut std::task::Context<'_>,
+        ) -> std::task::Poll<Result<(), Self::Error>> {
             std::task::Poll::Ready(Ok(()))
         }
-        fn call(&mut self, request: grpc::http::Request<tonic::body::Body>) -> Self::Future {
+        fn call(
+            &mut self,
+            request: grpc::http::Request<tonic::body::Body>,
+        ) -> Self::Future {
             let service = self.service.clone();
-            let exchange = grpc::Exchange { request, max_message_bytes: self.max_message_bytes };
+            let exchange = grpc::Exchange {
+                request,
+                max_message_bytes: self.max_message_bytes,
+            };
             match exchange.request.uri().path() {
                 "/quipu.v1.Tiers/CheckTier" => {
-                    exchange.unary(service, |service, request| Box::pin(service.check_tier(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.check_tier(request)),
+                        )
                 }
                 "/quipu.v1.Tiers/RekeyTier" => {
-                    exchange.unary(service, |service, request| Box::pin(service.rekey_tier(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.rekey_tier(request)),
+                        )
                 }
                 "/quipu.v1.Tiers/RefillTier" => {
-                    exchange.unary(service, |service, request| Box::pin(service.refill_tier(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.refill_tier(request)),
+                        )
                 }
                 "/quipu.v1.Tiers/AcceptLoss" => {
-                    exchange.unary(service, |service, request| Box::pin(service.accept_loss(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.accept_loss(request)),
+                        )
                 }
                 "/quipu.v1.Tiers/WriteStoreIdentity" => {
-                    exchange.unary(service, |service, request| Box::pin(service.write_store_identity(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(
+                                service.write_store_identity(request),
+                            ),
+                        )
                 }
                 _ => exchange.unimplemented(),
             }
@@ -7306,17 +8346,23 @@ pub mod inspection_server {
         fn inspect_logs(
             &self,
             request: tonic::Request<super::InspectLogsRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::InspectLogsResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::InspectLogsResponse>, tonic::Status>,
+        > + Send;
         /// Describes the node that receives the call.
         fn inspect_node(
             &self,
             request: tonic::Request<super::InspectNodeRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::InspectNodeResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::InspectNodeResponse>, tonic::Status>,
+        > + Send;
         /// Tells the cluster that a backup is complete. Needs a majority. May be repeated.
         fn report_backup(
             &self,
             request: tonic::Request<super::BackupReport>,
-        ) -> impl Future<Output = Result<tonic::Response<super::ReportBackupResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ReportBackupResponse>, tonic::Status>,
+        > + Send;
     }
     /// Passes calls to an implementation of [`Inspection`].
     #[derive(Debug)]
@@ -7327,41 +8373,72 @@ pub mod inspection_server {
     impl<T> InspectionServer<T> {
         /// Creates a server of `service`.
         pub fn new(service: T) -> Self {
-            Self { service: service.into(), max_message_bytes: None }
+            Self {
+                service: service.into(),
+                max_message_bytes: None,
+            }
         }
         /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
         pub fn max_decoding_message_size(self, limit: usize) -> Self {
-            Self { max_message_bytes: Some(limit), ..self }
+            Self {
+                max_message_bytes: Some(limit),
+                ..self
+            }
         }
     }
     impl<T> Clone for InspectionServer<T> {
         fn clone(&self) -> Self {
-            Self { service: self.service.clone(), ..*self }
+            Self {
+                service: self.service.clone(),
+                ..*self
+            }
         }
     }
     impl<T> tonic::server::NamedService for InspectionServer<T> {
         const NAME: &'static str = "quipu.v1.Inspection";
     }
-    impl<T: Inspection> grpc::Service<grpc::http::Request<tonic::body::Body>> for InspectionServer<T> {
+    impl<T: Inspection> grpc::Service<grpc::http::Request<tonic::body::Body>>
+    for InspectionServer<T> {
         type Response = grpc::http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = grpc::HttpAnswer;
-        fn poll_ready(&mut self, _: &mut std::task::Context<'_>) -> std::task::Poll<Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _: &mut std::task::Context<'_>,
+        ) -> std::task::Poll<Result<(), Self::Error>> {
             std::task::Poll::Ready(Ok(()))
         }
-        fn call(&mut self, request: grpc::http::Request<tonic::body::Body>) -> Self::Future {
+        fn call(
+            &mut self,
+            request: grpc::http::Request<tonic::body::Body>,
+        ) -> Self::Future {
             let service = self.service.clone();
-            let exchange = grpc::Exchange { request, max_message_bytes: self.max_message_bytes };
+            let exchange = grpc::Exchange {
+                request,
+                max_message_bytes: self.max_message_bytes,
+            };
             match exchange.request.uri().path() {
                 "/quipu.v1.Inspection/InspectLogs" => {
-                    exchange.unary(service, |service, request| Box::pin(service.inspect_logs(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.inspect_logs(request)),
+                        )
                 }
                 "/quipu.v1.Inspection/InspectNode" => {
-                    exchange.unary(service, |service, request| Box::pin(service.inspect_node(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.inspect_node(request)),
+                        )
                 }
                 "/quipu.v1.Inspection/ReportBackup" => {
-                    exchange.unary(service, |service, request| Box::pin(service.report_backup(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.report_backup(request)),
+                        )
                 }
                 _ => exchange.unimplemented(),
             }
@@ -7369,7 +8446,8 @@ pub mod inspection_server {
     }
 }
 /// Holder of a transactional id. Its batches have this id and this epoch.
-#[derive(PartialOrd, Ord, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TransactionalProducer {
     #[prost(int64, tag = "1")]
     pub id: i64,
@@ -7641,32 +8719,56 @@ pub mod transactions_server {
         fn init_transactions(
             &self,
             request: tonic::Request<super::InitTransactionsRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::TransactionalProducer>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::TransactionalProducer>, tonic::Status>,
+        > + Send;
         /// Appends a batch. The first one under a producer epoch begins a transaction.
         fn append_in_transaction(
             &self,
             request: tonic::Request<super::AppendInTransactionRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::AppendResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::AppendResponse>, tonic::Status>,
+        > + Send;
         /// Commits or aborts a transaction, unless it has ended. Returns its outcome.
         fn end_transaction(
             &self,
             request: tonic::Request<super::EndTransactionRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::EndTransactionResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::EndTransactionResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Lists the transactional ids of one coordinator, in pages.
         fn list_transactions(
             &self,
             request: tonic::Request<super::ListTransactionsRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::ListTransactionsResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::ListTransactionsResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Describes the last transaction of an id.
         fn describe_transaction(
             &self,
             request: tonic::Request<super::DescribeTransactionRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::TransactionDescription>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::TransactionDescription>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Aborts the transaction of another client, unless it has ended.
         fn abort_transaction(
             &self,
             request: tonic::Request<super::AbortTransactionRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::TransactionDescription>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::TransactionDescription>,
+                tonic::Status,
+            >,
+        > + Send;
     }
     /// Passes calls to an implementation of [`Transactions`].
     #[derive(Debug)]
@@ -7677,50 +8779,103 @@ pub mod transactions_server {
     impl<T> TransactionsServer<T> {
         /// Creates a server of `service`.
         pub fn new(service: T) -> Self {
-            Self { service: service.into(), max_message_bytes: None }
+            Self {
+                service: service.into(),
+                max_message_bytes: None,
+            }
         }
         /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
         pub fn max_decoding_message_size(self, limit: usize) -> Self {
-            Self { max_message_bytes: Some(limit), ..self }
+            Self {
+                max_message_bytes: Some(limit),
+                ..self
+            }
         }
     }
     impl<T> Clone for TransactionsServer<T> {
         fn clone(&self) -> Self {
-            Self { service: self.service.clone(), ..*self }
+            Self {
+                service: self.service.clone(),
+                ..*self
+            }
         }
     }
     impl<T> tonic::server::NamedService for TransactionsServer<T> {
         const NAME: &'static str = "quipu.v1.Transactions";
     }
-    impl<T: Transactions> grpc::Service<grpc::http::Request<tonic::body::Body>> for TransactionsServer<T> {
+    impl<T: Transactions> grpc::Service<grpc::http::Request<tonic::body::Body>>
+    for TransactionsServer<T> {
         type Response = grpc::http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = grpc::HttpAnswer;
-        fn poll_ready(&mut self, _: &mut std::task::Context<'_>) -> std::task::Poll<Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _: &mut std::task::Context<'_>,
+        ) -> std::task::Poll<Result<(), Self::Error>> {
             std::task::Poll::Ready(Ok(()))
         }
-        fn call(&mut self, request: grpc::http::Request<tonic::body::Body>) -> Self::Future {
+        fn call(
+            &mut self,
+            request: grpc::http::Request<tonic::body::Body>,
+        ) -> Self::Future {
             let service = self.service.clone();
-            let exchange = grpc::Exchange { request, max_message_bytes: self.max_message_bytes };
+            let exchange = grpc::Exchange {
+                request,
+                max_message_bytes: self.max_message_bytes,
+            };
             match exchange.request.uri().path() {
                 "/quipu.v1.Transactions/InitTransactions" => {
-                    exchange.unary(service, |service, request| Box::pin(service.init_transactions(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(
+                                service.init_transactions(request),
+                            ),
+                        )
                 }
                 "/quipu.v1.Transactions/AppendInTransaction" => {
-                    exchange.unary(service, |service, request| Box::pin(service.append_in_transaction(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(
+                                service.append_in_transaction(request),
+                            ),
+                        )
                 }
                 "/quipu.v1.Transactions/EndTransaction" => {
-                    exchange.unary(service, |service, request| Box::pin(service.end_transaction(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.end_transaction(request)),
+                        )
                 }
                 "/quipu.v1.Transactions/ListTransactions" => {
-                    exchange.unary(service, |service, request| Box::pin(service.list_transactions(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(
+                                service.list_transactions(request),
+                            ),
+                        )
                 }
                 "/quipu.v1.Transactions/DescribeTransaction" => {
-                    exchange.unary(service, |service, request| Box::pin(service.describe_transaction(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(
+                                service.describe_transaction(request),
+                            ),
+                        )
                 }
                 "/quipu.v1.Transactions/AbortTransaction" => {
-                    exchange.unary(service, |service, request| Box::pin(service.abort_transaction(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(
+                                service.abort_transaction(request),
+                            ),
+                        )
                 }
                 _ => exchange.unimplemented(),
             }
