@@ -131,7 +131,14 @@ pub(crate) struct Sleeper {
     pub(crate) range: Option<SleepingRange>,
     /// Time of the next check.
     check_at: Option<Duration>,
-    /// The size that [`LogView::disk_usage`] reports. Known after the first check.
+    /// Known after the first check.
+    usage: SleepingUsage,
+}
+
+/// Disk space of a sleeping replica.
+#[derive(Debug, Default)]
+struct SleepingUsage {
+    /// The size that [`LogView::disk_usage`] reports.
     bytes: u64,
     /// The hold that keeps most of these bytes, if any.
     hold: Option<Box<DiskHold>>,
@@ -435,7 +442,7 @@ impl LocalReplicas {
         self.active.remove(&log);
         if let Some(sleeper) = self.asleep.remove(&log) {
             self.checks.remove(&(sleeper.check_at.unwrap_or_default(), log));
-            self.sizes.remove(&(sleeper.bytes, log));
+            self.sizes.remove(&(sleeper.usage.bytes, log));
             self.with_cursors.remove(&log);
             self.views.remove(&log);
         }
@@ -486,17 +493,16 @@ impl LocalReplicas {
     /// Records the size of a sleeping replica.
     pub(crate) fn set_size(&mut self, log: LogId, bytes: u64, hold: Option<DiskHold>) {
         let Some(sleeper) = self.asleep.get_mut(&log) else { return };
-        self.sizes.remove(&(sleeper.bytes, log));
+        self.sizes.remove(&(sleeper.usage.bytes, log));
         if bytes > 0 {
             self.sizes.insert((bytes, log));
         }
-        sleeper.bytes = bytes;
-        sleeper.hold = hold.map(Box::new);
+        sleeper.usage = SleepingUsage { bytes, hold: hold.map(Box::new) };
     }
 
     /// The sleeping replicas with records, the largest first.
     pub(crate) fn largest_sleeping(&self) -> impl Iterator<Item = (LogId, u64, Option<DiskHold>)> {
-        self.sizes.iter().rev().map(|(bytes, log)| (*log, *bytes, self.asleep[log].hold.as_deref().cloned()))
+        self.sizes.iter().rev().map(|(bytes, log)| (*log, *bytes, self.asleep[log].usage.hold.as_deref().cloned()))
     }
 
     /// The sleeping replicas that have records, with their size in bytes.
