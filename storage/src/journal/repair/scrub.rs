@@ -43,7 +43,7 @@ impl Shared {
     /// See [`Journal::scrub`](crate::journal::Journal::scrub).
     pub(in crate::journal) fn scrub(self: &Arc<Self>, from: Option<ScrubPosition>, max_bytes: u64, done: ScrubDone) {
         let scrub = move |shared: &Arc<Self>| shared.scrub_portion(from, max_bytes);
-        self.queue_read(ReadClass::Internal, scrub, |_, scrubbed| done(scrubbed));
+        self.queue_read(ReadClass::Background, scrub, |_, scrubbed| done(scrubbed));
     }
 
     fn scrub_portion(self: &Arc<Self>, from: Option<ScrubPosition>, max_bytes: u64) -> Result<Scrubbed, ReadError> {
