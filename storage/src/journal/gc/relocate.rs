@@ -164,6 +164,11 @@ impl GcState {
         self.barrier = barrier;
     }
 
+    /// Returns whether a round waits for the durable mark after which it reclaims segments.
+    pub(in crate::journal) fn awaits_mark(&self) -> bool {
+        matches!(self.round, Round::Settling { .. })
+    }
+
     /// Returns whether a segment is being relocated.
     pub(in crate::journal) fn is_relocating(&self) -> bool {
         self.pass.is_some()

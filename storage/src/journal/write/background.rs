@@ -83,7 +83,13 @@ impl Shared {
         // A reclaimed segment may have become a spare meanwhile.
         let wanted = need != Need::Ahead || lacks_spare;
         let prepared = if wanted { self.may_prepare_segment(need, bytes) } else { Ok(false) };
-        match prepared.and_then(|has_space| has_space.then(|| self.prepare_segment(bytes)).transpose()) {
+        let mut prepared = prepared.and_then(|has_space| has_space.then(|| self.prepare_segment(bytes)).transpose());
+        // The copies of an emergency round may have taken the last sector, and nothing is reclaimed without a mark
+        // behind them. Sorted segments are short, so the ones that were reclaimed may have freed less than a segment.
+        if prepared.is_err() && starved && need == Need::Now && self.background().gc.awaits_mark() {
+            prepared = self.prepare_segment(min_bytes).map(Some);
+        }
+        match prepared {
             Ok(Some(file)) => {
                 self.note_low_space();
                 let mut state = self.lock();
