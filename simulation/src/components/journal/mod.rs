@@ -93,7 +93,7 @@ struct Run<'a> {
     calls: u64,
     term: u64,
     unanswered_reads: usize,
-    /// The time that the sorting is told.
+    /// Monotonic time for the next step of the sorting.
     now: Duration,
     /// One in so many appends may have large entries.
     large_one_in: usize,

@@ -109,7 +109,7 @@ pub(super) struct Script {
     trims: bool,
     /// True if the journal finds too little free space.
     is_low: bool,
-    /// The time that the sorting is told; `None` if nothing is sorted.
+    /// Monotonic time for the next step of the sorting; `None` if nothing is sorted.
     sorting_time: Option<Duration>,
     /// The journal's counter after the last operation.
     sorted_bytes: u64,
