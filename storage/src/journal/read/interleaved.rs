@@ -27,11 +27,12 @@ use crate::journal::manifest::Segment;
 use crate::journal::write::state::JournalState;
 use crate::journal::{Journal, Shared};
 
-/// One read covers the frames that begin within this many bytes.
-const WINDOW_BYTES: u64 = 4 * 1024 * 1024;
+/// One read covers the frames that begin within this many bytes. Each of 1,000 busy replicas should get a dozen entries
+/// from it, because turning to a replica costs as much CPU time as applying several entries.
+const WINDOW_BYTES: u64 = 16 * 1024 * 1024;
 
 /// A replica with fewer small frames than this is read efficiently alone.
-const MIN_SMALL_FRAMES: usize = 8;
+const MIN_SMALL_FRAMES: usize = 2;
 
 /// Consecutive entries of each replica that has a frame in one read. A replica's list is empty if its first frame
 /// cannot be verified.
@@ -52,6 +53,15 @@ struct Part {
     key: ReplicaKey,
     wanted: Range<Index>,
     frames: Vec<FrameRef>,
+}
+
+/// The memory of the entries that a [`Window`] yields.
+#[derive(Clone, Copy)]
+enum Payloads {
+    /// They share the window's buffer, which stays until the last of them is dropped.
+    Shared,
+    /// Each frame has memory of its own.
+    Copied,
 }
 
 impl Journal {
@@ -75,11 +85,11 @@ impl Journal {
     /// Reads the `wanted` entries that come first in the file, with one read of the disk. They must be committed.
     ///
     /// Entries of indexed segments are skipped, so a replica's entries may begin after the start of its range. The
-    /// result is empty if no other entries are wanted.
+    /// result is empty if no other entries are wanted. Its entries share one large buffer, so drop them soon.
     pub fn read_interleaved(&self, wanted: Vec<(ReplicaKey, Range<Index>)>, done: InterleavedDone) {
         let read = move |shared: &Arc<Shared>| {
             let window = first_window(&shared.lock(), wanted);
-            window.map_or(Ok(Vec::new()), |window| window.read(shared))
+            window.map_or(Ok(Vec::new()), |window| window.read(shared, Payloads::Shared))
         };
         self.shared.queue_read(ReadClass::Internal, read, |_, result| done(result));
     }
@@ -89,7 +99,7 @@ impl Journal {
     pub fn cache_last_entries(&self, replicas: Vec<ReplicaKey>, done: Box<dyn FnOnce() + Send>) {
         let read = move |shared: &Arc<Shared>| {
             let Some(window) = last_window(&shared.lock(), &replicas) else { return Ok(()) };
-            let read = window.read(shared)?;
+            let read = window.read(shared, Payloads::Copied)?;
             let mut state = shared.lock();
             for (key, entries) in read {
                 state.cache_stored(key, entries);
@@ -151,24 +161,30 @@ fn frames_with(state: &JournalState, key: ReplicaKey, range: Range<Index>) -> im
 }
 
 impl Window {
-    fn read(self, shared: &Shared) -> Result<InterleavedEntries, ReadError> {
+    fn read(self, shared: &Shared, payloads: Payloads) -> Result<InterleavedEntries, ReadError> {
         let disk = |error| ReadError::Disk(Arc::new(error));
         let file = shared.files.get(self.segment).map_err(disk)?;
         let mut buffer = AlignedBuffer::new();
         let start = file.read_checked(self.bytes.start, self.bytes.end, &mut buffer).map_err(disk)?;
-        Ok(self.parts.iter().map(|part| (part.key, part.entries(self.segment.nonce, &buffer, start))).collect())
+        let buffer = Bytes::from_owner(buffer);
+        let entries_of = |part: &Part| (part.key, part.entries(self.segment.nonce, &buffer, start, payloads));
+        Ok(self.parts.iter().map(entries_of).collect())
     }
 }
 
 impl Part {
     /// Returns the wanted entries before the first frame that cannot be verified. `buffer` holds the bytes of the
     /// segment from `start` on.
-    fn entries(&self, nonce: u64, buffer: &[u8], start: u64) -> Vec<Entry> {
+    fn entries(&self, nonce: u64, buffer: &Bytes, start: u64, payloads: Payloads) -> Vec<Entry> {
+        let keep = |payload: &[u8]| match payloads {
+            Payloads::Shared => buffer.slice_ref(payload),
+            Payloads::Copied => Bytes::copy_from_slice(payload),
+        };
         let mut entries = Vec::new();
         for frame in &self.frames {
             let from = usize::try_from(frame.place.byte - start).expect("a window fits into memory");
             let bytes = &buffer[from..from + frame.length as usize];
-            let Ok(stored) = checked(self.key, frame, nonce, bytes, self.wanted.start, Bytes::copy_from_slice) else {
+            let Ok(stored) = checked(self.key, frame, nonce, bytes, self.wanted.start, keep) else {
                 break;
             };
             // A truncation may have removed the last entries of the frame.

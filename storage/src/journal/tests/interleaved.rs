@@ -42,12 +42,12 @@ fn one_read_returns_the_wanted_entries_of_all_replicas_without_truncated_ones() 
 
 #[test]
 fn read_is_bounded_and_the_next_one_continues_it() {
-    let (journal, _) = Memory::new(1).open(tiny(8 << 20));
-    take_turns(&journal, 1..3, 0..50, 60_000);
+    let (journal, _) = Memory::new(1).open(tiny(32 << 20));
+    take_turns(&journal, 1..3, 0..50, 240_000);
     let first = read(&journal, &[(1, 0..50), (2, 0..50)]);
     let next = [0, 1].map(|position| first[position].1.len() as u64);
     assert!(next.iter().all(|count| (30..40).contains(count)), "{next:?}");
-    let expected = [(key(1), entries(1, next[0]..50, 60_000)), (key(2), entries(2, next[1]..50, 60_000))];
+    let expected = [(key(1), entries(1, next[0]..50, 240_000)), (key(2), entries(2, next[1]..50, 240_000))];
     assert_eq!(read(&journal, &[(1, next[0]..50), (2, next[1]..50)]), expected);
 }
 
@@ -66,7 +66,7 @@ fn damaged_frame_ends_the_entries_of_its_replica_only() {
 #[test]
 fn only_replicas_with_many_small_frames_count_as_interleaved() {
     let (journal, _) = Memory::new(1).open(tiny(8 << 20));
-    take_turns(&journal, 1..2, 0..7, 100);
+    take_turns(&journal, 1..2, 0..1, 100);
     take_turns(&journal, 2..3, 0..8, 100);
     take_turns(&journal, 3..4, 0..9, 100);
     take_turns(&journal, 4..5, 0..10, 70_000);
@@ -76,7 +76,7 @@ fn only_replicas_with_many_small_frames_count_as_interleaved() {
 
 #[test]
 fn last_entries_are_cached_within_the_budget_and_evicted_first() {
-    const BUDGET: u64 = 5 << 20;
+    const BUDGET: u64 = 7 << 20;
     let memory = Memory::new(1);
     take_turns(&memory.open(tiny(16 << 20)).0, 1..3, 0..50, 60_000);
     let restart = |tail_cache_bytes| {

@@ -108,10 +108,16 @@ impl JournalState {
     }
 
     /// Puts the last `entries` of a replica, which were read from the disk, back into the cache.
-    pub(in crate::journal) fn cache_stored(&mut self, key: ReplicaKey, entries: Vec<Entry>) {
-        let Some(previous) = entries.first().and_then(|first| first.id.index.get().checked_sub(1)) else { return };
-        // The previous entry is not known if it is in an indexed segment, or if some of the entries are purged.
-        let Located::Known(before) = self.locate(key, Index::new(previous)) else { return };
+    pub(in crate::journal) fn cache_stored(&mut self, key: ReplicaKey, mut entries: Vec<Entry>) {
+        // The cache needs the id of the entry before its first one. That is not known for an entry in an indexed
+        // segment, or for a purged one, so the leading entries may have to be left out.
+        let known_before = |(position, entry): (usize, &Entry)| {
+            let previous = Index::new(entry.id.index.get().checked_sub(1)?);
+            let Located::Known(before) = self.locate(key, previous) else { return None };
+            Some((position, before))
+        };
+        let Some((position, before)) = entries.iter().enumerate().find_map(known_before) else { return };
+        entries.drain(..position);
         if let Some(replica) = self.replicas.get_mut(&key) {
             self.cache.restore(key, &mut replica.tail, before, entries);
         }
