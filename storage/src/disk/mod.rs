@@ -133,6 +133,9 @@ pub trait Disk: Send + Sync + 'static {
     fn submit(&self, lane: Lane, operation: Operation, done: Completion);
 }
 
+/// Number of operations of [`Lane::Read`] that run at the same time. A long one does not delay the others.
+pub(crate) const READS_AT_ONCE: usize = 4;
+
 /// Queue for operations of one kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
 #[display(rename_all = "lowercase")]

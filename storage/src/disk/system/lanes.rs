@@ -20,11 +20,8 @@ use std::thread::{self, JoinHandle};
 use parking_lot::{Condvar, Mutex};
 
 use super::super::request::queue_is_full;
-use super::super::{AlignedBuffer, Completion, Lane, Outcome};
+use super::super::{AlignedBuffer, Completion, Lane, Outcome, READS_AT_ONCE};
 use super::file::OpenFile;
-
-/// Number of threads that read.
-const READ_THREADS: usize = 2;
 
 /// An operation whose file is already looked up.
 pub(super) enum Work {
@@ -84,7 +81,8 @@ impl Lanes {
             chunks: Queue::of(Lane::Chunks),
             threads: Vec::new(),
         };
-        for (lane, count) in [(Lane::Commit, 1), (Lane::Read, READ_THREADS), (Lane::Background, 1), (Lane::Chunks, 1)] {
+        for (lane, count) in [(Lane::Commit, 1), (Lane::Read, READS_AT_ONCE), (Lane::Background, 1), (Lane::Chunks, 1)]
+        {
             for _ in 0..count {
                 lanes.threads.push(start_thread(Arc::clone(lanes.queue(lane)))?);
             }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   commit      ──► 1 thread    in order, woken at once: appends wait for it
-//!   read        ──► 2 threads   in no order
+//!   read        ──► 4 threads   in no order
 //!   background  ──► 1 thread    in order
 //!   chunks      ──► 1 thread    in order
 //! ```

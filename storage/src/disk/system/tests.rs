@@ -1,13 +1,13 @@
 //! Properties of a real disk: its lock, its threads, and different file systems.
 
 use std::path::Path;
-use std::sync::mpsc;
+use std::sync::{Barrier, mpsc};
 
 use tempfile::TempDir;
 
 use super::super::conformance;
 use super::*;
-use crate::disk::Outcome;
+use crate::disk::{Outcome, READS_AT_ONCE};
 
 /// A directory beside the test's own binary: that is on a disk, while `/tmp` may be in
 /// memory.
@@ -205,4 +205,21 @@ fn gradual_removal_shrinks_only_files_that_are_not_open() {
     assert_eq!(disk.list("").unwrap(), [LOCK_FILE]);
     Removals::free_all(waiting.try_iter());
     assert_eq!([disk.length(kept).unwrap(), observer.metadata().unwrap().len()], [4096, 0]);
+}
+
+#[test]
+fn reads_that_block_leave_a_thread_for_the_last_slot() {
+    let directory = on_disk();
+    let disk = open(&directory);
+    // Each task ends only once all of them run.
+    let all_run = Arc::new(Barrier::new(READS_AT_ONCE));
+    let (done, outcomes) = mpsc::channel();
+    for _ in 0..READS_AT_ONCE {
+        let all_run = Arc::clone(&all_run);
+        let done = done.clone();
+        let task = Operation::Task(Box::new(move || _ = all_run.wait()));
+        disk.submit(Lane::Read, task, Box::new(move |outcome| done.send(outcome.is_ok()).unwrap()));
+    }
+    drop(done);
+    assert!(outcomes.iter().all(|is_ok| is_ok));
 }

@@ -1,4 +1,5 @@
-//! Small frames that a [sweep](super::sweep) has read, for the readers that need them next.
+//! Frames that readers need next: small ones that a [sweep](super::sweep) has read, and those that were too large for
+//! the answer to their reader.
 //!
 //! ```text
 //!   insert ─▶ unread ─ take ─▶ read ─ its memory is needed ─▶ dropped
@@ -20,6 +21,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quipu_protocol::Index;
 
+use crate::journal::config::MAX_FRAME_BYTES;
 use crate::journal::entry::ReplicaKey;
 use crate::journal::format::Position;
 use crate::journal::index::FrameRef;
@@ -116,6 +118,14 @@ impl FrameCache {
         self.unread_bytes += cost;
         self.frames.insert((key, frame.first), cached);
         true
+    }
+
+    /// Keeps a copy of a frame of which a reader has got only the first entries. It may be evicted at any time.
+    pub(super) fn keep_partly_read(&mut self, key: ReplicaKey, frame: &FrameRef, nonce: u64, bytes: &[u8]) {
+        let is_usual = u64::from(frame.length) <= 2 * MAX_FRAME_BYTES;
+        if is_usual && self.insert(key, frame, nonce, Bytes::copy_from_slice(bytes)) {
+            self.take(key, frame, nonce);
+        }
     }
 
     /// Returns the bytes of a frame in the segment with `nonce`. The frame may be evicted from then on.

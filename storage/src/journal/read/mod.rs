@@ -118,7 +118,7 @@ impl Shared {
         max_bytes: u64,
     ) -> Result<Source<Plan>, ReadError> {
         // A sweep reads history for other readers, whatever the class of the read that makes it.
-        let region_bytes = self.reads.limit_bytes(ReadClass::Client, sweep::REGION_BYTES);
+        let region_bytes = self.reads.limit_bytes(ReadClass::Client, sweep::region_bytes(class));
         let state = self.lock();
         let range = match read_memory(&state, key, range, max_bytes)? {
             Source::Memory(entries) => return Ok(Source::Memory(entries)),
@@ -349,6 +349,9 @@ impl Shared {
                 checked => checked?,
             };
             reading.take_frame(frame, entries);
+            if reading.next < frame.end() && !is_single(&plan.range) {
+                self.sweeps.cache.lock().keep_partly_read(plan.key, frame, segment.nonce, bytes);
+            }
         }
         Ok(())
     }

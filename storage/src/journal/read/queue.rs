@@ -29,14 +29,14 @@ use quipu_protocol::environment::Clock;
 use quipu_protocol::point;
 
 use super::yielding::CommitDelays;
-use crate::disk::{Lane, Operation, Outcome};
+use crate::disk::{Lane, Operation, Outcome, READS_AT_ONCE};
 use crate::journal::Shared;
 use crate::journal::config::MAX_FRAME_BYTES;
 use crate::journal::error::ReadError;
 
-/// Reads that are submitted to the disk at a time: enough to keep the lane's
-/// threads busy, and few for a replica to wait behind.
-const DISK_READS: usize = 4;
+/// Reads that are submitted to the disk at a time. Each of them runs at once, so that a read with a slot waits for no
+/// other one.
+const DISK_READS: usize = READS_AT_ONCE;
 
 /// Of [`DISK_READS`], those that the internal reads may take, and those that the reads of history may take.
 const DISK_READS_OF_CLASS: usize = DISK_READS - 1;

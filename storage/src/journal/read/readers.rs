@@ -25,7 +25,9 @@ pub(super) enum NextFrame {
     Unknown,
     /// It is a small frame on the disk.
     Small(Position),
-    /// Sweeps skip this reader. The frame is large, in memory or gone, or enough frames before it are cached.
+    /// It is a large frame on the disk. Small ones may follow it.
+    Large(Position),
+    /// Sweeps skip this reader. The frame is in memory or gone, or enough frames before it are cached.
     Other,
 }
 

@@ -10,6 +10,8 @@
 //!
 //! 1. It finds its *neighbours*: the [expected readers](super::readers) whose next frames lie near its own.
 //! 2. The index names the small frames that all of them need from that *region* of the segment.
+//!    Readers that are a little *behind* get their frames of the region too, as far as there is memory to spare.
+//!    Otherwise they would have to read it again, and so would all regions after it.
 //! 3. These frames are read in the order of the file, and go into the [cache](super::frame_cache). Frames that lie close
 //!    together share one read of the disk.
 //!
@@ -26,7 +28,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use quipu_protocol::Index;
 
 use super::frame_cache::{FrameCache, MAX_FRAME_CACHE_BYTES, cost_of};
@@ -47,10 +49,16 @@ use crate::journal::{Journal, Shared};
 const SMALL_FRAME_BYTES: u32 = 16 * 1024;
 
 /// Length of the region of a sweep, in bytes.
-pub(super) const REGION_BYTES: u64 = 64 * 1024 * 1024;
+const REGION_BYTES: u64 = 64 * 1024 * 1024;
+
+/// That length for an internal read, which a commit may have to wait for.
+const INTERNAL_REGION_BYTES: u64 = 8 * 1024 * 1024;
 
 /// Maximum size of the frames that a sweep reads for one reader, in bytes. Kafka's consumers ask for this much.
 const READER_BYTES: u64 = 1024 * 1024;
+
+/// Size of the frames in unindexed segments that a sweep examines for one reader, in bytes.
+const PLANNED_BYTES: u64 = 4 * READER_BYTES;
 
 /// Maximum size of one read of the disk in a sweep, in bytes. Larger reads are no faster, and delay commits for longer.
 const READ_BYTES: u64 = 1024 * 1024;
@@ -61,13 +69,23 @@ const MIN_AVAILABLE_BYTES: u64 = MAX_FRAME_CACHE_BYTES / 8;
 /// Number of index rows that are read at once for a neighbour.
 const NEIGHBOUR_ROWS: usize = 64;
 
+/// A reader is behind if its next frame lies in the segment of a sweep, or in one of so many before it. That covers the
+/// previous segment and its sorted copy.
+const MAX_SEGMENTS_BEHIND: u64 = 2;
+
+/// Number of a reader's frames before the region above which it is too far behind.
+const MAX_FRAMES_BEHIND: usize = 2048;
+
+/// Free memory in the cache that the frames of readers which are behind must leave, in bytes.
+const LEFT_BY_READERS_BEHIND: u64 = MAX_FRAME_CACHE_BYTES / 4;
+
 /// The state of a journal's sweeps.
 #[derive(Default)]
 pub(in crate::journal) struct Sweeps {
     pub(super) cache: Mutex<FrameCache>,
     pub(super) readers: Mutex<Readers>,
     /// Locked during a sweep with neighbours. A neighbour that runs at the same time waits for it, and then finds its
-    /// frames in the cache.
+    /// frames in the cache. An internal read never waits, and reads alone instead.
     turn: Mutex<()>,
 }
 
@@ -77,16 +95,23 @@ struct Wanted {
     frame: FrameRef,
 }
 
+/// The readers of other replicas that a sweep may serve.
+#[derive(Default)]
+struct OtherReaders {
+    /// Each has the place of its next frame.
+    neighbours: Vec<(Reader, Position)>,
+    behind: Vec<Reader>,
+}
+
 impl Journal {
     /// Announces a read of `range`, so that reads of other replicas fetch its scattered entries along with their own.
     /// Returns true if that can happen: the range begins with a small frame on the disk. May read the index.
     pub fn announce_read(&self, key: ReplicaKey, range: Range<Index>) -> bool {
         let next_frame = self.shared.locate(key, &range);
-        if next_frame == NextFrame::Other {
-            return false;
+        if next_frame != NextFrame::Other {
+            self.shared.sweeps.readers.lock().add(key, range, next_frame);
         }
-        self.shared.sweeps.readers.lock().add(key, range, next_frame);
-        true
+        matches!(next_frame, NextFrame::Small(_))
     }
 
     /// Returns true if clients have read scattered entries in the last seconds. Only then is it worthwhile to
@@ -108,8 +133,21 @@ impl Sweeps {
         self.cache.lock().bytes()
     }
 
+    /// Waits until no other sweep with neighbours runs. An internal read gets `None` instead of a wait.
+    fn take_turn(&self, class: ReadClass) -> Option<MutexGuard<'_, ()>> {
+        if class == ReadClass::Internal { self.turn.try_lock() } else { Some(self.turn.lock()) }
+    }
+
     pub(in crate::journal) fn expected_readers(&self) -> u64 {
         self.readers.lock().count() as u64
+    }
+}
+
+/// Returns the length of the region that a read of `class` may sweep, in bytes.
+pub(super) const fn region_bytes(class: ReadClass) -> u64 {
+    match class {
+        ReadClass::Internal => INTERNAL_REGION_BYTES,
+        ReadClass::Background | ReadClass::Client => REGION_BYTES,
     }
 }
 
@@ -168,16 +206,18 @@ impl Shared {
             self.sweeps.readers.lock().on_sweep_for_client();
         }
 
-        let neighbours = self.neighbours(plan.key, first.place, plan.region_bytes / 2);
-        if neighbours.is_empty() || self.sweeps.cache.lock().available_bytes() < MIN_AVAILABLE_BYTES {
+        let OtherReaders { neighbours, behind } = self.other_readers(plan.key, first.place, plan.region_bytes / 2);
+        let is_alone = neighbours.is_empty() && behind.is_empty();
+        let lacks_memory = self.sweeps.cache.lock().available_bytes() < MIN_AVAILABLE_BYTES;
+        let turn = if is_alone || lacks_memory { None } else { self.sweeps.take_turn(plan.class) };
+        let Some(turn) = turn else {
             let count = whole_frames(frames, reading.left).clamp(1, ROWS);
             let own = frames[..count].iter().filter(|frame| is_small(frame));
             let mut wanted = own.map(|frame| Wanted { key: plan.key, frame: frame.clone() }).collect();
             self.keep_cacheable(&mut wanted);
             return self.read_into_cache(&wanted, MAX_DISK_READS);
-        }
+        };
 
-        let turn = self.sweeps.turn.lock();
         if self.sweeps.cache.lock().contains(plan.key, first) {
             return 0;
         }
@@ -190,6 +230,7 @@ impl Shared {
             served.extend(frames.last().map(|last| (reader, last.frame.end())));
             wanted.extend(frames);
         }
+        self.add_frames_of_readers_behind(&mut wanted, &region, behind);
         wanted.sort_by_key(|one| one.frame.place);
         wanted.dedup_by_key(|one| one.frame.place);
         self.keep_cacheable(&mut wanted);
@@ -208,28 +249,42 @@ impl Shared {
         disk_reads
     }
 
-    /// Returns the readers of other replicas whose next frames are less than `distance` bytes from `place`, each with
-    /// the place of that frame.
-    fn neighbours(&self, key: ReplicaKey, place: Position, distance: u64) -> Vec<(Reader, Position)> {
+    /// Returns the readers of other replicas for a sweep at `place`. The next frame of a neighbour is less than
+    /// `distance` bytes from there.
+    fn other_readers(&self, key: ReplicaKey, place: Position, distance: u64) -> OtherReaders {
         let is_near = |other: Position| other.segment == place.segment && other.byte.abs_diff(place.byte) < distance;
-        let may_be_near = |reader: &&Reader| match reader.next_frame {
-            NextFrame::Small(other) => is_near(other),
+        let is_behind = |other: Position| other < place && place.segment - other.segment <= MAX_SEGMENTS_BEHIND;
+        let may_be_served = |reader: &&Reader| match reader.next_frame {
+            NextFrame::Small(other) | NextFrame::Large(other) => is_near(other) || is_behind(other),
             NextFrame::Unknown | NextFrame::Other => true,
         };
-        let candidates: Vec<Reader> = self.sweeps.readers.lock().others(key).filter(may_be_near).cloned().collect();
-        let mut neighbours = Vec::new();
+        let candidates: Vec<Reader> = self.sweeps.readers.lock().others(key).filter(may_be_served).cloned().collect();
+        let mut found = OtherReaders::default();
         for mut reader in candidates {
             if reader.next_frame == NextFrame::Unknown {
                 reader.next_frame = self.locate(reader.key, &reader.range);
                 self.sweeps.readers.lock().on_located(&reader);
             }
-            if let NextFrame::Small(other) = reader.next_frame
-                && is_near(other)
-            {
-                neighbours.push((reader, other));
+            match reader.next_frame {
+                NextFrame::Small(other) if is_near(other) => found.neighbours.push((reader, other)),
+                NextFrame::Small(other) | NextFrame::Large(other) if is_behind(other) => found.behind.push(reader),
+                _ => {}
             }
         }
-        neighbours
+        found
+    }
+
+    /// Adds the frames that the readers `behind` will need from `region`, while the cache has memory to spare.
+    fn add_frames_of_readers_behind(&self, wanted: &mut Vec<Wanted>, region: &Range<Position>, behind: Vec<Reader>) {
+        let cost = |frames: &[Wanted]| frames.iter().map(|one| cost_of(&one.frame)).sum::<u64>();
+        let available_bytes = self.sweeps.cache.lock().available_bytes();
+        let mut spare_bytes = available_bytes.saturating_sub(cost(wanted) + LEFT_BY_READERS_BEHIND);
+        for reader in behind {
+            let frames = self.frames_in(region, reader.key, reader.range);
+            let Some(rest) = spare_bytes.checked_sub(cost(&frames)) else { return };
+            spare_bytes = rest;
+            wanted.extend(frames);
+        }
     }
 
     /// Looks up the frame with which a read of `range` would begin.
@@ -238,20 +293,27 @@ impl Shared {
         let frames = self.frames(&plan, range.start, 0, MIN_ROWS).unwrap_or_default();
         match frames.first() {
             Some(frame) if is_small(frame) => NextFrame::Small(frame.place),
-            _ => NextFrame::Other,
+            Some(frame) => NextFrame::Large(frame.place),
+            None => NextFrame::Other,
         }
     }
 
-    /// Returns the small frames in `region` that a read of `range` needs first, up to about [`READER_BYTES`].
+    /// Returns the small frames in `region` that a read of `range` needs, up to about [`READER_BYTES`]. There are none
+    /// if more than [`MAX_FRAMES_BEHIND`] frames come before them.
     fn frames_in(&self, region: &Range<Position>, key: ReplicaKey, range: Range<Index>) -> Vec<Wanted> {
         let mut wanted = Vec::new();
         let mut next = range.start;
-        let Some(plan) = self.plan_ahead(key, range, READER_BYTES) else { return wanted };
+        let Some(plan) = self.plan_ahead(key, range, PLANNED_BYTES) else { return wanted };
         let mut bytes = 0;
+        let mut frames_before = 0;
         while next < plan.disk_end {
             let frames = self.frames(&plan, next, READER_BYTES, NEIGHBOUR_ROWS).unwrap_or_default();
             let Some(page_end) = frames.last().map(FrameRef::end).filter(|end| *end > next) else { break };
             for frame in frames {
+                if frame.place < region.start && bytes == 0 && frames_before < MAX_FRAMES_BEHIND {
+                    frames_before += 1;
+                    continue;
+                }
                 if !region.contains(&frame.place) || bytes >= READER_BYTES {
                     return wanted;
                 }

@@ -177,3 +177,15 @@ fn dropped_journal_completes_every_waiting_read_once() {
         assert!(read.recv().is_err(), "it was answered twice");
     }
 }
+
+#[test]
+fn large_frame_is_read_once_for_a_reader_of_small_answers() {
+    let memory = Memory::new(1);
+    let (journal, _) = memory.open(tiny(1 << 20));
+    journal.append(key(1), entries(1, 0..100, 1_000)).wait().unwrap();
+    let reads_before = memory.disk.reads();
+    for first in (0..100).step_by(10) {
+        assert_eq!(journal.read(key(1), first, 100, 10_000).unwrap(), entries(1, first..first + 10, 1_000));
+    }
+    assert_eq!(memory.disk.reads() - reads_before, 1);
+}

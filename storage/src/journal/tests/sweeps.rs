@@ -87,6 +87,24 @@ fn late_readers_are_served_by_two_sweeps_and_no_more() {
 }
 
 #[test]
+fn readers_that_are_a_segment_behind_need_no_second_pass() {
+    let memory = Memory::new(1);
+    let journal = interleaved(&memory);
+    // A segment holds 12 or 13 rounds. The first log begins in the second segment.
+    let mut read = vec![Vec::new(); LOGS as usize];
+    read[0] = entries(1, 0..13, ENTRY_BYTES);
+    for log in 2..=LOGS {
+        assert!(journal.0.announce_read(key(log), ALL));
+    }
+    let before = memory.disk.reads();
+    for _ in 0..4 {
+        read_each(&journal, &mut read);
+    }
+    assert_complete(&read);
+    assert!(memory.disk.reads() - before <= 5, "{} reads for four segments", memory.disk.reads() - before);
+}
+
+#[test]
 fn readers_that_wait_for_the_disk_together_share_its_reads() {
     let memory = Memory::new(1);
     let journal = interleaved(&memory);
