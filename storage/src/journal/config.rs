@@ -68,8 +68,8 @@ pub struct JournalConfig {
     /// Maximum share of dead entries in sealed segments, in percent, 1 to 99, not
     /// counting one segment's worth. Above it, the oldest segments are rewritten.
     pub max_dead_percent: u64,
-    /// Maximum number of bytes that are rewritten with one group commit, 4096 to
-    /// [`MAX_COMMIT_BYTES`]. One frame is always rewritten.
+    /// Number of bytes that the garbage collection rewrites at a time, 4096 to [`MAX_COMMIT_BYTES`]. It rewrites more
+    /// if it would otherwise fall behind the appends, and always a whole frame.
     pub rewrite_bytes: u64,
     /// Minimum free space on the file system, in bytes; 0 for no minimum. Below it no
     /// segment is prepared ahead, and [`Journal::low_space`](super::Journal::low_space)

@@ -47,6 +47,9 @@ const ROWS: usize = 1024;
 /// Maximum amount of live data that one round relocates, in segments.
 const MAX_RELOCATED_SEGMENTS: u64 = 16;
 
+/// Number of segments' worth of live data that the round of a quiet journal may move to reach the dead data behind it.
+const MAX_QUIETLY_PASSED_SEGMENTS: u64 = 2;
+
 /// Assumed frame size of hard state and snapshots, in bytes.
 const STATE_PIECE_BYTES: u64 = 4 << 10;
 
@@ -174,7 +177,8 @@ impl Shared {
     ///
     /// 1. It simulates the relocation of one segment after the other, oldest first.
     /// 2. `fitting` becomes the last segment whose live data still fits into the available space.
-    /// 3. `best` becomes the last segment up to which the gain is worth the writes.
+    /// 3. `best` becomes the last segment up to which the gain is worth the writes. Unless space is low, that segment
+    ///    has to be mostly dead, and so have all segments up to it together.
     /// 4. The round ends at the earlier of the two.
     fn worthwhile_round(&self) -> Result<Option<(u64, u64)>, KvError> {
         let segment_bytes = self.config.segment_bytes;
@@ -187,11 +191,15 @@ impl Shared {
         let segments = spares + low.map_or(0, |low| self.reserve(low));
         // Nothing is freed before the oldest segment is, so its relocation may use all free space.
         let for_oldest = spares + low.map_or(0, |low| low.free / segment_bytes);
+        let short_bytes = low.map_or(0, |low| self.short_segment_bytes(low.free % segment_bytes));
         let state_bytes = state.state_bytes.clone();
         drop(state);
         let missing = low.map_or(u64::MAX, |low| low.bound.saturating_sub(low.free));
         let mut written = 0;
         let mut freed = 0;
+        let mut all_live_bytes = 0;
+        let mut all_collectable_bytes = 0;
+        let mut passed_bytes = 0;
         let mut fits = true;
         let mut fitting = None;
         let mut best = None;
@@ -205,13 +213,20 @@ impl Shared {
             let collectable_bytes = background.gc.collectable_bytes(segment, None, &background.sorter);
             drop(background);
             let is_mostly_dead = self.config.is_mostly_dead(live_bytes, collectable_bytes);
-            if written > MAX_RELOCATED_SEGMENTS * segment_bytes || (low.is_none() && !is_mostly_dead) {
+            all_live_bytes += live_bytes;
+            all_collectable_bytes += collectable_bytes;
+            if !is_mostly_dead {
+                passed_bytes += live_bytes;
+            }
+            let has_passed_too_much = low.is_none() && passed_bytes > MAX_QUIETLY_PASSED_SEGMENTS * segment_bytes;
+            if written > MAX_RELOCATED_SEGMENTS * segment_bytes || has_passed_too_much {
                 break;
             }
             let kept = self.kept_by_round(ordinal == 0, live_bytes);
             kept_by_oldest = if ordinal == 0 { kept } else { kept_by_oldest };
             fits &= match ordinal {
                 // As a last resort, the oldest segment may also use the space that is reserved for other writes.
+                0 if packing.segments() == for_oldest + 1 => segment_bytes - packing.left() <= short_bytes,
                 0 => packing.segments() <= for_oldest,
                 _ => packing.segments() + u64::from(packing.left() < kept) <= segments,
             };
@@ -221,7 +236,9 @@ impl Shared {
             let gained = freed.saturating_sub(written);
             // The last segment must contribute to the gain, too.
             let contributes = live_bytes <= segment.bytes - segment.bytes / WORTH;
-            if gained >= segment_bytes / 4 && gained >= freed / WORTH && contributes {
+            let are_mostly_dead = is_mostly_dead && self.config.is_mostly_dead(all_live_bytes, all_collectable_bytes);
+            let is_worthwhile = gained >= segment_bytes / 4 && gained >= freed / WORTH && contributes;
+            if is_worthwhile && (low.is_some() || are_mostly_dead) {
                 best = Some(segment.id);
                 if gained >= missing.saturating_add(segment_bytes) {
                     break;

@@ -14,5 +14,7 @@
 //! - Of two frames with the same entries, the later one in the journal counts.
 
 pub(super) mod emergency;
+mod live_frames;
+mod pending;
 mod reclaim;
 pub(super) mod relocate;

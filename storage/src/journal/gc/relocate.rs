@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   oldest segment ── live entries, newest votes, … ──► staged like appends,
-//!        │                                              rewrite_bytes a commit
+//!        │                                              a portion at a time
 //!        │ every segment with the copies is sealed, indexed and flushed
 //!        ▼
 //!   reclaim
@@ -13,7 +13,7 @@
 //! [emergency round](super::emergency), which frees more space than it takes.
 //!
 //! A *pass* relocates one segment, in *portions*. One portion is staged at a time, and the next one is read once
-//! that is durable. An append therefore never waits for more than one portion.
+//! that is durable. An append therefore never waits for more than one portion. The module [`super::pending`] sizes them.
 //!
 //! The entries of the newest sealed segment wait until the next one is sealed. A log that keeps less
 //! than a segment has purged them by then, and nothing is copied.
@@ -24,25 +24,26 @@
 //! - Reads use the old location until the new one is indexed. If the old one is reclaimed
 //!   earlier, they use the new one as soon as it is durable.
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use quipu_protocol::{Index, point};
 
 use super::emergency::Round;
-use crate::disk::AlignedBuffer;
-use crate::journal::entry::{Entry, ReplicaKey};
+use super::pending::{Pace, PendingFrames};
+use crate::journal::entry::ReplicaKey;
 use crate::journal::error::{DamagedPart, ReadError};
 use crate::journal::frame::{self, Frame};
 use crate::journal::index::{self, FrameRef, LiveBytes, StateBytes};
 use crate::journal::manifest::{Manifest, Segment};
+use crate::journal::read::portion::{Gaps, Portion, PortionFrame, UnreadableFrame};
 use crate::journal::segment::path;
 use crate::journal::sort::Sorter;
 use crate::journal::write::space::Need;
 use crate::journal::write::state::{JournalState, Liveness};
 use crate::journal::{Done, JournalConfig, Shared};
+use crate::kv::KvError;
 
-/// Number of index rows, or of replicas, that are processed at once.
+/// Number of replicas that are processed at once.
 const ROWS: usize = 1024;
 
 /// State of the garbage collection.
@@ -66,7 +67,7 @@ pub(in crate::journal) struct GcState {
 }
 
 /// Relocation of one segment's live data.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 struct Pass {
     segment: Segment,
     stage: Stage,
@@ -88,14 +89,23 @@ impl Pass {
         let stage = Stage::State { after: None };
         Self { segment, stage, skipped: false, is_emergency, is_state_only: false, kept_bytes: 0, is_first: false }
     }
+
+    /// Returns true if the frame with `row` is live. If that is unknown, the frame is left to a later pass.
+    fn must_copy(&mut self, state: &JournalState, key: ReplicaKey, row: &FrameRef) -> bool {
+        let liveness = state.replicas.get(&key).map_or(Liveness::Dead, |replica| replica.liveness(row));
+        self.skipped |= liveness == Liveness::Unknown;
+        liveness == Liveness::Live
+    }
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 enum Stage {
     /// Relocating the hard state and snapshots of the replicas after `after`, or of all if that is `None`.
     State { after: Option<ReplicaKey> },
-    /// Relocating entries, from the replica and the index `at` on, or from the beginning if that is `None`.
-    Entries { at: Option<(ReplicaKey, Index)> },
+    /// Finding the frames with entries.
+    Listing,
+    /// Relocating these frames.
+    Entries(PendingFrames),
 }
 
 /// Result of a step.
@@ -106,9 +116,8 @@ enum Step {
     Nothing,
     /// The pass is complete.
     Finished,
-    /// The journal has no room for the portion. `fits_segments` is true if each frame fits into a segment of the
-    /// usual size, so that preparing another one would help.
-    Refused { fits_segments: bool },
+    /// The journal has no room for the portion. A segment of `needed_bytes` could hold each of its frames.
+    Refused { needed_bytes: u64 },
     /// The pass cannot continue now.
     Aborted,
 }
@@ -254,36 +263,31 @@ impl Shared {
         let newest = background.gc.indexed;
         let pass = next.map(|segment| Pass { is_state_only: segment.id == newest, ..Pass::over(segment, false) });
         background.gc.pass = pass;
-        pass.is_some()
+        background.gc.is_relocating()
     }
 
     /// Continues the pass until something is staged, or until it is complete and no other
     /// one is due.
     pub(in crate::journal) fn relocate(self: &Arc<Self>) {
         loop {
-            let Some(mut pass) = self.background().gc.pass else { return };
-            let step = match pass.stage {
+            let Some(mut pass) = self.background().gc.pass.clone() else { return };
+            let step = match pass.stage.clone() {
                 Stage::State { after } => self.relocate_state(&mut pass, after),
-                Stage::Entries { .. } if pass.is_state_only => {
+                Stage::Listing if pass.is_state_only => {
                     pass.skipped = true;
                     Step::Finished
                 }
-                Stage::Entries { at } => self.relocate_entries(&mut pass, at),
+                Stage::Listing => self.list_entries(&mut pass),
+                Stage::Entries(pending) => self.relocate_entries(&mut pass, pending),
             };
-            let may_grow =
-                matches!(step, Step::Refused { fits_segments: true }) && pass.is_emergency && self.lock().is_writing();
-            if may_grow && self.prepare_for(if pass.is_first { Need::Promised } else { Need::Now }) {
-                continue;
-            }
-            if may_grow && pass.is_first && pass.kept_bytes > 0 {
-                if let Some(stored_pass) = &mut self.background().gc.pass {
-                    stored_pass.kept_bytes = 0;
-                }
+            if let Step::Refused { needed_bytes } = step
+                && self.make_room(&pass, needed_bytes)
+            {
                 continue;
             }
             let mut background = self.background();
             match step {
-                Step::Staged | Step::Nothing => background.gc.pass = Some(pass),
+                Step::Staged | Step::Nothing => background.gc.pass = Some(pass.clone()),
                 Step::Finished => background.gc.pass = None,
                 Step::Refused { .. } if pass.is_emergency => background.gc.pass = None,
                 Step::Refused { .. } | Step::Aborted => background.gc.abort_pass(),
@@ -304,6 +308,30 @@ impl Shared {
                 Step::Finished | Step::Refused { .. } | Step::Aborted => return,
             }
         }
+    }
+
+    /// Tries to find room for a portion of an emergency pass. Returns true if the portion is worth another attempt.
+    ///
+    /// Each pass may prepare a segment. Nothing is freed without the first pass of a round, so that one has two more
+    /// means, in this order:
+    ///
+    /// 1. It prepares a short segment. Sorted segments are short, so those that were reclaimed may have freed less than
+    ///    a usual one.
+    /// 2. It takes the room that it was to leave to other writes.
+    fn make_room(self: &Arc<Self>, pass: &Pass, needed_bytes: u64) -> bool {
+        if !pass.is_emergency || needed_bytes > self.config.segment_bytes || !self.lock().is_writing() {
+            return false;
+        }
+        if !pass.is_first {
+            return self.prepare_for(Need::Now);
+        }
+        if self.prepare_for(Need::Promised) || self.prepare_short_segment(needed_bytes) {
+            return true;
+        }
+        if let Some(stored_pass) = &mut self.background().gc.pass {
+            stored_pass.kept_bytes = 0;
+        }
+        pass.kept_bytes > 0
     }
 
     /// Callback that continues the pass once a portion is durable. `moved` are the frames
@@ -340,7 +368,7 @@ impl Shared {
         }
         pass.stage = match keys.last() {
             Some(last) if !is_last_page => Stage::State { after: Some(*last) },
-            _ => Stage::Entries { at: None },
+            _ => Stage::Listing,
         };
         // The newest vote is read and staged under the same lock. Otherwise a newer one
         // could be staged before it.
@@ -360,7 +388,7 @@ impl Shared {
         if frames.is_empty() {
             return Step::Nothing;
         }
-        let refused = self.refusal(&state, &frames);
+        let refused = refusal(&state, &frames);
         let is_staged = state.try_stage(frames, pass.kept_bytes, self.next_portion(Vec::new()));
         if is_staged { Step::Staged } else { refused }
     }
@@ -386,57 +414,56 @@ impl Shared {
         (keys, true)
     }
 
-    /// Relocates live entries.
-    fn relocate_entries(self: &Arc<Self>, pass: &mut Pass, at: Option<(ReplicaKey, Index)>) -> Step {
+    fn list_entries(&self, pass: &mut Pass) -> Step {
         // The rows may be about to name the merged frames of a sorted segment instead.
         if self.lock().is_switching {
             return Step::Aborted;
         }
-        let found = match self.live_frames(pass.segment.id, at, self.config.rewrite_bytes) {
-            Ok(found) => found,
-            Err(error) => {
-                tracing::error!(%error, "cannot determine the live data of a journal segment");
-                return Step::Aborted;
+        let pace = if pass.is_emergency { Pace::Fixed } else { Pace::WithAppends };
+        match PendingFrames::list(self, pass.segment, pace) {
+            Ok(pending) => {
+                pass.stage = Stage::Entries(pending);
+                Step::Nothing
             }
-        };
-        let mut read = Vec::new();
-        let mut buffer = AlignedBuffer::new();
-        for (key, frame) in found.frames {
-            match self.lock().replicas.get(&key).map_or(Liveness::Dead, |replica| replica.liveness(&frame)) {
-                Liveness::Live => {}
-                Liveness::Dead => continue,
-                Liveness::Unknown => {
-                    pass.skipped = true;
-                    continue;
-                }
-            }
-            match self.read_frame(pass.segment, key, &frame, frame.first, &mut buffer) {
-                Ok(mut entries) => {
-                    entries.truncate(frame.count as usize);
-                    read.push((key, frame, entries));
-                }
-                Err(error) => match self.unreadable(pass, key, Some(&frame), &error) {
-                    Step::Nothing => {}
-                    step => return step,
-                },
-            }
+            Err(error) => index_failure(&error),
         }
-        let Some(next) = found.next else {
-            return match self.stage_entries(pass, read) {
-                // The last portion: an empty page ends the pass.
-                Step::Nothing => Step::Finished,
-                step => {
-                    pass.stage = Stage::Entries { at: Some((LAST, Index::new(u64::MAX))) };
-                    step
-                }
-            };
-        };
-        pass.stage = Stage::Entries { at: Some(next) };
-        self.stage_entries(pass, read)
     }
 
-    /// Stages the copies of the frames that were `read`, as far as they are still live.
-    fn stage_entries(self: &Arc<Self>, pass: &mut Pass, read: Vec<(ReplicaKey, FrameRef, Vec<Entry>)>) -> Step {
+    /// Relocates the live entries in the next portion of the `pending` frames.
+    fn relocate_entries(self: &Arc<Self>, pass: &mut Pass, mut pending: PendingFrames) -> Step {
+        if self.lock().is_switching {
+            return Step::Aborted;
+        }
+        if pending.is_empty() {
+            return Step::Finished;
+        }
+        let rows = match pending.take_portion(self) {
+            Ok(rows) => rows,
+            Err(error) => return index_failure(&error),
+        };
+        pass.stage = Stage::Entries(pending);
+
+        let mut live_rows = Vec::new();
+        for (key, row) in rows {
+            if pass.must_copy(&self.lock(), key, &row) {
+                live_rows.push((key, row));
+            }
+        }
+        let mut portion = Portion::new(live_rows, Gaps::Narrow);
+        while !portion.is_read() {
+            let Err(UnreadableFrame { key, row, error }) = portion.read_more(self, pass.segment) else { continue };
+            match self.unreadable(pass, key, Some(&row), &error) {
+                Step::Nothing => {}
+                step => return step,
+            }
+        }
+        self.stage_entries(pass, portion)
+    }
+
+    /// Stages the copies of the frames in `portion`, as far as they were readable and are still live.
+    fn stage_entries(self: &Arc<Self>, pass: &mut Pass, mut portion: Portion) -> Step {
+        let read: Vec<PortionFrame> =
+            std::iter::from_fn(|| portion.take_next()).filter(|frame| !frame.entries.is_empty()).collect();
         let mut frames = Vec::new();
         let mut moved = Vec::new();
         let mut bytes = 0;
@@ -447,79 +474,26 @@ impl Shared {
         // Checked again under the lock under which the copies are staged: they must be
         // valid at exactly that position of the file.
         let mut state = self.lock();
-        for (key, frame, entries) in read {
-            match state.replicas.get(&key).map_or(Liveness::Dead, |replica| replica.liveness(&frame)) {
-                Liveness::Live => {
-                    bytes += frame::payload_bytes(&entries);
-                    frames.push((key, Frame::Relocated(entries)));
-                    if pass.is_emergency {
-                        moved.push((key, frame.first));
-                    }
-                }
-                Liveness::Dead => {}
-                Liveness::Unknown => pass.skipped = true,
+        for PortionFrame { key, row, entries } in read {
+            if !pass.must_copy(&state, key, &row) {
+                continue;
+            }
+            bytes += frame::payload_bytes(&entries);
+            frames.push((key, Frame::Relocated(entries)));
+            if pass.is_emergency {
+                moved.push((key, row.first));
             }
         }
         if frames.is_empty() {
             return Step::Nothing;
         }
-        let refused = self.refusal(&state, &frames);
+        let refused = refusal(&state, &frames);
         if !state.try_stage(frames, pass.kept_bytes, self.next_portion(moved)) {
             return refused;
         }
         state.counters.relocated_bytes += bytes;
         point!("entry-relocated");
         Step::Staged
-    }
-
-    /// The step to report if `frames` cannot be staged.
-    fn refusal(&self, state: &JournalState, frames: &[(ReplicaKey, Frame)]) -> Step {
-        let needed = state.committer.segment_for_all(frames.iter().map(|(_, frame)| frame.length()));
-        Step::Refused { fits_segments: needed <= self.config.segment_bytes }
-    }
-
-    /// Returns the next live frames of segment `id` from the position `at` on, about `portion_bytes` of them.
-    pub(in crate::journal) fn live_frames(
-        &self,
-        id: u64,
-        at: Option<(ReplicaKey, Index)>,
-        portion_bytes: u64,
-    ) -> Result<Portion, crate::kv::KvError> {
-        let kv = self.kv.as_ref();
-        let mut portion = Portion { frames: Vec::new(), next: None };
-        let mut bytes = 0;
-        // The last portion may have ended within a replica, which is then visited again.
-        let mut resume = at;
-        let mut after = at.and_then(|(key, _)| before(key));
-        loop {
-            let page = index::sealed_in(kv, id, after, ROWS)?;
-            for (key, share) in &page {
-                let Range { start: first, end } = &share.entries;
-                let from = resume.take().filter(|(at, _)| at == key).map_or(*first, |(_, from)| from.max(*first));
-                let mut next = from;
-                while next < *end {
-                    let frames = index::frames_from(kv, *key, next, *end, ROWS)?;
-                    let count = frames.len();
-                    let last = frames.last().map(|frame| frame.first);
-                    for frame in frames.into_iter().filter(|frame| frame.place.segment == id) {
-                        if bytes >= portion_bytes {
-                            portion.next = Some((*key, frame.first));
-                            return Ok(portion);
-                        }
-                        bytes += u64::from(frame.length);
-                        portion.frames.push((*key, frame));
-                    }
-                    match last {
-                        Some(last) if count == ROWS => next = last.next(),
-                        _ => break,
-                    }
-                }
-            }
-            match page.last() {
-                Some((last, ..)) if page.len() == ROWS => after = Some(*last),
-                _ => return Ok(portion),
-            }
-        }
     }
 
     /// Handles a frame that cannot be read.
@@ -546,22 +520,13 @@ impl Shared {
     }
 }
 
-/// Some of a segment's live frames, and the position to continue from.
-pub(in crate::journal) struct Portion {
-    pub(in crate::journal) frames: Vec<(ReplicaKey, FrameRef)>,
-    pub(in crate::journal) next: Option<(ReplicaKey, Index)>,
+/// The step to report if `frames` cannot be staged.
+fn refusal(state: &JournalState, frames: &[(ReplicaKey, Frame)]) -> Step {
+    let needed_bytes = state.committer.segment_for_all(frames.iter().map(|(_, frame)| frame.length()));
+    Step::Refused { needed_bytes }
 }
 
-/// Above every replica's key.
-const LAST: ReplicaKey =
-    ReplicaKey { group: quipu_protocol::LogId::new(u64::MAX), replica: quipu_protocol::ReplicaId::new(u64::MAX) };
-
-/// The key before `key`, if there is one.
-fn before(key: ReplicaKey) -> Option<ReplicaKey> {
-    use quipu_protocol::{LogId, ReplicaId};
-    match (key.replica.get().checked_sub(1), key.group.get().checked_sub(1)) {
-        (Some(replica), _) => Some(ReplicaKey { replica: ReplicaId::new(replica), ..key }),
-        (None, Some(group)) => Some(ReplicaKey { group: LogId::new(group), replica: ReplicaId::new(u64::MAX) }),
-        (None, None) => None,
-    }
+fn index_failure(error: &KvError) -> Step {
+    tracing::error!(%error, "cannot determine the live data of a journal segment");
+    Step::Aborted
 }

@@ -17,6 +17,7 @@
 pub(super) mod buffers;
 pub(super) mod frame_cache;
 pub(super) mod interleaved;
+pub(super) mod portion;
 pub(super) mod queue;
 pub(super) mod readers;
 pub(super) mod sweep;

@@ -12,7 +12,6 @@ use quipu_protocol::Index;
 
 use super::SortError;
 use super::method::Method;
-use super::portion::Portion;
 use super::switch::Sorted;
 use super::writer::SortedWriter;
 use crate::journal::Shared;
@@ -21,6 +20,7 @@ use crate::journal::error::ReadError;
 use crate::journal::frame::Frame;
 use crate::journal::index::{self, FrameRef, Share};
 use crate::journal::manifest::{Segment, Sorting};
+use crate::journal::read::portion::{Gaps, Portion, UnreadableFrame};
 use crate::journal::write::state::Liveness;
 use crate::kv::KvError;
 
@@ -96,7 +96,9 @@ impl Copying {
             Phase::State { after } => self.write_states(shared, after)?,
             Phase::Finding { from } => self.find_portion(shared, from)?,
             Phase::Portion { mut portion, next } if !portion.is_read() => {
-                portion.read_more(shared, self.source)?;
+                if let Err(frame) = portion.read_more(shared, self.source) {
+                    return Err(report_unreadable(shared, frame));
+                }
                 Phase::Portion { portion, next }
             }
             Phase::Portion { portion, next } => self.write_portion(shared, portion, next)?,
@@ -185,7 +187,7 @@ impl Copying {
         }
         self.copied_bytes += bytes;
         shared.lock().sorting_bytes = bytes;
-        Ok(Phase::Portion { portion: Portion::new(rows), next: found.next })
+        Ok(Phase::Portion { portion: Portion::new(rows, Gaps::Wide), next: found.next })
     }
 
     /// Returns whether a live frame belongs into the sorted segment.
@@ -205,6 +207,17 @@ impl Copying {
         shared.lock().sorting_bytes = 0;
         Ok(if next.is_some() { Phase::Finding { from: next } } else { Phase::Complete })
     }
+}
+
+/// Returns the error for a frame that cannot be read, and records its damage if the replica still needs the frame.
+fn report_unreadable(shared: &Arc<Shared>, frame: UnreadableFrame) -> SortError {
+    let UnreadableFrame { key, row, error } = frame;
+    let ReadError::Damaged { damage, .. } = error else { return error.into() };
+    let is_live = shared.lock().replicas.get(&key).is_some_and(|replica| replica.liveness(&row) == Liveness::Live);
+    if is_live {
+        shared.record_damage(key, damage);
+    }
+    SortError::Damaged { key }
 }
 
 /// Returns frames that have the same effect on a replay as all truncations, appends, repairs and the retirement of a

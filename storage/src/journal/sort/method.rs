@@ -54,8 +54,19 @@ pub(super) struct Contents {
 }
 
 impl Contents {
-    /// Adds the entries of a replica that keeps them for long.
-    pub(super) fn add_lasting(&mut self, share: &Share) {
+    /// Adds the entries of a replica of `log`. `expires` tells which logs purge their entries soon.
+    pub(super) fn add(&mut self, log: LogId, share: &Share, expires: &dyn Fn(LogId) -> bool) {
+        if share.entries.is_empty() {
+            return;
+        }
+        if expires(log) {
+            self.add_expiring(share);
+        } else {
+            self.add_lasting(share);
+        }
+    }
+
+    fn add_lasting(&mut self, share: &Share) {
         self.replicas += u64::from(share.small_frames > 0);
         self.small_frames += share.small_frames;
         self.small_bytes += share.small_bytes;
@@ -104,14 +115,7 @@ impl Shared {
                 }
                 let live = share.after_purge(replica.purged());
                 drop(state);
-                if live.entries.is_empty() {
-                    continue;
-                }
-                if expires(key.group) {
-                    contents.add_expiring(&live);
-                } else {
-                    contents.add_lasting(&live);
-                }
+                contents.add(key.group, &live, expires);
             }
             if page.len() < ROWS {
                 return Ok(contents.decide(segment.sealed.unwrap_or(segment.bytes), &self.config));

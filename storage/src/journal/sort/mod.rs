@@ -28,7 +28,6 @@
 
 mod copy;
 mod method;
-mod portion;
 mod schedule;
 mod switch;
 mod writer;
@@ -152,6 +151,9 @@ impl Shared {
             Stage::Switching(sorted) => Ok(Stage::Switching(sorted)),
             Stage::Replaced { source, barrier } => Ok(self.reclaim_replaced(source, barrier)),
         };
+        // A step that fails has noticed new segments, too.
+        let unsorted_segments = self.background().sorter.schedule.len() as u64;
+        self.lock().counters.unsorted_segments = unsorted_segments;
         let next = match next {
             Ok(next) => next,
             Err(error) => {
@@ -168,7 +170,6 @@ impl Shared {
             Stage::Idle | Stage::Copying(_) => SortProgress::Advanced { due_segments },
         };
         background.sorter.stage = next;
-        self.lock().counters.unsorted_segments = background.sorter.schedule.len() as u64;
         progress
     }
 
@@ -178,7 +179,7 @@ impl Shared {
         now: Duration,
         expires_soon: &dyn Fn(LogId) -> bool,
     ) -> Result<Stage, SortError> {
-        self.seal_if_quiet(now);
+        self.seal_if_quiet(now, expires_soon);
         let Some(due) = self.next_due_segment(now)? else { return Ok(Stage::Idle) };
         let can_wait = due.age < MAX_EXPIRY_WAIT;
         let expires = |log| can_wait && expires_soon(log);

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_protocol::point;
+use quipu_protocol::{LogId, point};
 
 use super::method::{Contents, Decision, Method};
 use crate::journal::Shared;
@@ -136,7 +136,7 @@ impl Shared {
     }
 
     /// Seals the open segment if the journal is quiet, and a sorted segment would replace it.
-    pub(super) fn seal_if_quiet(self: &Arc<Self>, now: Duration) {
+    pub(super) fn seal_if_quiet(self: &Arc<Self>, now: Duration, expires_soon: &dyn Fn(LogId) -> bool) {
         let segment_bytes = self.config.segment_bytes;
         let interval = self.config.sort_delay() / QUIET_CHECKS_PER_DELAY;
         let end = self.lock().committer.end();
@@ -147,17 +147,30 @@ impl Shared {
         if !is_worth_a_look || self.check_space_for_sorting(segment_bytes + end.byte).is_err() {
             return;
         }
-        let mut state = self.lock();
+        let Some(shares) = self.shares_of_open_segment(end.segment) else { return };
         let mut contents = Contents::default();
-        for replica in state.touched_replicas() {
-            let frames = replica.file.frames.iter().filter(|frame| frame.place.segment == end.segment);
-            contents.add_lasting(&Share::of_frames(frames, replica.file.relocated()));
+        for (log, share) in &shares {
+            contents.add(*log, share, expires_soon);
         }
         if matches!(contents.decide(end.byte, &self.config), Decision::Sort { method: Method::Replace, .. }) {
             point!("sealed-early");
-            state.step(Event::SealWanted);
-            drop(state);
+            self.lock().step(Event::SealWanted);
             self.drive();
         }
+    }
+
+    /// Returns the live entries of each log in the open segment `id`; `None` if damage would prevent its sorting.
+    fn shares_of_open_segment(&self, id: u64) -> Option<Vec<(LogId, Share)>> {
+        let state = self.lock();
+        let mut shares = Vec::new();
+        for (key, replica) in state.touched_replicas().filter(|(_, replica)| !replica.is_retired()) {
+            if replica.damage().is_some() {
+                return None;
+            }
+            let frames = replica.file.frames.iter().filter(|frame| frame.place.segment == id);
+            let share = Share::of_frames(frames, replica.file.relocated());
+            shares.push((key.group, share.after_purge(replica.purged())));
+        }
+        Some(shares)
     }
 }

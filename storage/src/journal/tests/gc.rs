@@ -207,6 +207,47 @@ fn journal_of_several_logs_uses_no_more_space_than_that_of_one() {
     }
 }
 
+/// Appends large entries to eight logs by turns, while the disk completes one background task for each 16 of them. The
+/// even logs keep 1,600 entries together, and the odd ones nearly none. Returns the largest number of segments, and
+/// the number of reads of the disk.
+fn append_faster_than_portions(memory: &Memory, journal: &TestJournal) -> (usize, u64) {
+    let mut most_segments = 0;
+    memory.disk.hold();
+    for index in 0..2_000 {
+        for log in 0..8 {
+            journal.append(key(log + 1), vec![entry(1, index, 16 * 1024)]);
+            let kept = if log % 2 == 0 { 400 } else { 1 };
+            if let Some(through) = index.checked_sub(kept) {
+                journal.purge(key(log + 1), id(1, through));
+            }
+        }
+        while memory.disk.step(Lane::Commit) {}
+        if index % 2 == 0 {
+            memory.disk.step(Lane::Background);
+        }
+        most_segments = most_segments.max(segments(memory).len());
+    }
+    memory.disk.release();
+    (most_segments, memory.disk.reads())
+}
+
+#[test]
+fn relocation_keeps_up_with_appends_and_reads_large_entries_together() {
+    let memory = Memory::new(11);
+    let config = JournalConfig { rewrite_bytes: 32 * 1024, ..tiny(8 << 20) };
+    let (journal, _) = memory.open(config);
+    let (most_segments, reads) = append_faster_than_portions(&memory, &journal);
+
+    // The logs retain about three segments, and have appended 32.
+    assert!(most_segments <= 12, "{most_segments} segments were in use");
+    let relocated_entries = journal.0.counters().relocated_bytes / (16 * 1024);
+    assert!(
+        relocated_entries > 1_000 && reads < relocated_entries / 8,
+        "{reads} reads for {relocated_entries} entries"
+    );
+    assert_eq!(journal.read_all(key(1)).unwrap(), entries(1, 1_600..2_000, 16 * 1024));
+}
+
 #[test]
 fn read_completes_although_its_segment_is_reclaimed() {
     let memory = Memory::new(9);

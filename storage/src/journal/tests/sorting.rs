@@ -16,7 +16,7 @@ use crate::journal::index::FrameRef;
 use crate::journal::manifest::{Manifest, Segment};
 use crate::journal::read::update_locations;
 use crate::journal::segment::path;
-use crate::journal::{ExpiresSoon, JournalConfig, MAX_EXPIRY_WAIT, ReadError, SortProgress, index};
+use crate::journal::{ExpiresSoon, JournalConfig, MAX_EXPIRY_WAIT, ReadError, SortProgress, Urgency, index};
 use crate::kv::KvOperation;
 
 const SEGMENT_BYTES: u64 = 256 * 1024;
@@ -38,8 +38,11 @@ struct Story {
 
 impl Story {
     fn new() -> Self {
+        Self::with(JournalConfig { low_space_bytes: 0, ..tiny(SEGMENT_BYTES) })
+    }
+
+    fn with(config: JournalConfig) -> Self {
         let memory = Memory::new(1);
-        let config = JournalConfig { low_space_bytes: 0, ..tiny(SEGMENT_BYTES) };
         let (journal, _) = memory.open(config);
         let mut story = Self { memory, config, journal, now: Duration::ZERO, expires_soon: Arc::new(|_| false) };
         // From the first step on, the garbage collection leaves padding to the sorting.
@@ -197,6 +200,35 @@ fn entries_that_expire_soon_are_not_written_again() {
 }
 
 #[test]
+fn bursts_of_entries_that_expire_soon_share_their_segment() {
+    let mut story = Story::new();
+    story.expires_soon = Arc::new(|_| true);
+    for _ in 0..4 {
+        story.append_by_turns(3);
+        story.sort();
+    }
+    assert!(story.segments().iter().all(|segment| segment.sealed.is_none()), "{:?}", story.segments());
+}
+
+#[test]
+fn quiet_journal_frees_a_deleted_log_behind_sorted_segments() {
+    let mut story = Story::new();
+    story.append_by_turns(60);
+    story.sort();
+    for _ in 0..200 {
+        story.append(LOGS + 1, 20_000);
+    }
+    story.sort();
+    story.journal.retire(key(LOGS + 1)).wait().unwrap();
+    let kept = Model::of(&story.journal);
+    for _ in 0..5 {
+        story.journal.0.collect_quietly();
+    }
+    assert!(story.segments().len() <= 4, "{:?}", story.segments());
+    story.always_holds(&kept);
+}
+
+#[test]
 fn entries_that_do_not_expire_after_all_are_sorted_later() {
     let mut story = Story::new();
     story.expires_soon = Arc::new(|_| true);
@@ -327,6 +359,48 @@ fn sorting_gives_its_space_back_when_the_disk_fills() {
     story.sort();
     assert!(story.lists(2) && !story.lists(1));
     story.always_holds(&written);
+}
+
+#[test]
+fn deletion_frees_a_disk_without_a_free_byte_behind_short_sorted_segments() {
+    let config = JournalConfig {
+        allocates_reserve: true,
+        low_space_bytes: 3 * SEGMENT_BYTES,
+        rewrite_bytes: 64 * 1024,
+        ..tiny(SEGMENT_BYTES)
+    };
+    let mut stuck = Vec::new();
+    // The first number decides the length of the sorted segments, and the second one the room in the open segment.
+    for (rounds, more) in (20..120).step_by(9).flat_map(|rounds| (0..12).map(move |more| (rounds, more))) {
+        let mut story = Story::with(config);
+        for _ in 0..rounds {
+            story.append(1, 2_000);
+            story.append(2, 2_000);
+        }
+        story.sort();
+        for (log, count) in [(3, 40), (4, 120 + more)] {
+            for _ in 0..count {
+                story.append(log, 20_000);
+            }
+        }
+        let Story { memory, journal, .. } = &story;
+        journal.0.check_space().unwrap();
+        memory.disk.limit_bytes(Some(memory.disk.size()));
+        journal.0.check_space().unwrap();
+        // The leader of another node sends as much as the journal accepts.
+        while journal.0.has_room(&[20_000], Urgency::BlocksTrims) && journal.0.shared.lock().committer.spares() > 1 {
+            story.append(4, 20_000);
+        }
+        journal.retire(key(4)).wait().unwrap();
+        let kept = Model::of(journal);
+        for _ in 0..100 {
+            journal.0.check_space().unwrap();
+        }
+        stuck.extend(journal.0.low_space().map(|_| (rounds, more)));
+        memory.disk.limit_bytes(None);
+        story.always_holds(&kept);
+    }
+    assert_eq!(stuck, []);
 }
 
 #[test]

@@ -120,6 +120,26 @@ impl Shared {
         false
     }
 
+    /// Prepares a segment of at least `min_bytes` from free space that is too little for a usual one. Returns true if it
+    /// did.
+    pub(in crate::journal) fn prepare_short_segment(self: &Arc<Self>, min_bytes: u64) -> bool {
+        let bytes = self.disk.free_bytes().map_or(0, |free| self.short_segment_bytes(free));
+        if bytes < min_bytes {
+            return false;
+        }
+        match self.prepare_segment(bytes) {
+            Ok(file) => {
+                self.lock().counters.created_segments += 1;
+                self.spare_ready(file);
+                true
+            }
+            Err(error) => {
+                tracing::warn!(%error, bytes, "cannot prepare a short journal segment");
+                false
+            }
+        }
+    }
+
     /// Adds a segment that can be written to from now on.
     pub(in crate::journal) fn spare_ready(self: &Arc<Self>, file: SegmentFile) {
         // If the disk has no space for a further segment, `no_space` stays set, so that only writes which fit are

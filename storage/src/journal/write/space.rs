@@ -16,7 +16,10 @@ use std::sync::Arc;
 use quipu_protocol::point;
 
 use crate::journal::Shared;
-use crate::journal::format::segment_for;
+use crate::journal::format::{SECTOR, segment_for};
+
+/// A short segment leaves the length of a usual one, divided by this number, for the manifest and the index.
+const LEFT_BY_SHORT_SEGMENT: u64 = 16;
 
 /// The free space is below the required minimum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -212,6 +215,16 @@ impl Shared {
     /// Free space that is required to prepare a segment from the reserve, in bytes.
     fn reserve_bound(&self) -> u64 {
         (self.config.low_space_bytes / 4).saturating_add(self.config.segment_bytes)
+    }
+
+    /// Length of the short segment that can be prepared from `free` bytes. It is 0 if they suffice for a usual one.
+    pub(in crate::journal) fn short_segment_bytes(&self, free: u64) -> u64 {
+        let segment_bytes = self.config.segment_bytes;
+        if free >= segment_bytes {
+            return 0;
+        }
+        let usable = free.saturating_sub(segment_bytes / LEFT_BY_SHORT_SEGMENT);
+        usable - usable % SECTOR
     }
 
     /// Number of segments that an emergency collection may prepare from the reserve: from

@@ -225,8 +225,8 @@ impl JournalState {
     }
 
     /// The replicas with a frame in the open segment.
-    pub(in crate::journal) fn touched_replicas(&self) -> impl Iterator<Item = &Replica> {
-        self.touched.iter().filter_map(|key| self.replicas.get(key).map(Box::as_ref))
+    pub(in crate::journal) fn touched_replicas(&self) -> impl Iterator<Item = (ReplicaKey, &Replica)> {
+        self.touched.iter().filter_map(|key| Some((*key, self.replicas.get(key)?.as_ref())))
     }
 
     /// Passes an event to the committer.

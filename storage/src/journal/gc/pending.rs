@@ -1,0 +1,101 @@
+//! The frames that a pass has yet to relocate: their order, and the size of their portions.
+//!
+//! A journal fills a segment for each one that a pass frees, so a pass has to keep up with any rate of appends:
+//!
+//! - Large frames are taken in the order of the file, so that the segment is read once, with large reads. Small frames
+//!   are taken replica by replica, so that their copies lie together.
+//! - Portions grow with the entries that are appended between two of them. So an append waits for a large portion only
+//!   on a journal whose commits are large anyway.
+//!
+//! An [emergency round](super::emergency) does neither. It has computed the room for its copies from the order of the
+//! index, and from portions of a fixed size.
+
+use std::sync::Arc;
+
+use quipu_protocol::Index;
+
+use crate::journal::entry::ReplicaKey;
+use crate::journal::index::{self, FrameRef};
+use crate::journal::manifest::Segment;
+use crate::journal::{JournalConfig, Shared};
+use crate::kv::KvError;
+
+/// Size of a portion, in percent of the entries that were appended since the last one. Logs with very different
+/// retention times need up to 140 %.
+const PERCENT_OF_APPENDED: u64 = 150;
+
+/// Portions grow up to the length of a segment divided by this number.
+const MAX_PORTION_FRACTION: u64 = 8;
+
+/// Speed at which a pass relocates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Pace {
+    /// Frames keep the order of the index, and each portion has [`JournalConfig::rewrite_bytes`].
+    Fixed,
+    /// The pass keeps up with the appends.
+    WithAppends,
+}
+
+/// The frames of a segment that remain to be relocated. A clone is cheap.
+#[derive(Clone, Debug)]
+pub(super) struct PendingFrames {
+    segment: u64,
+    pace: Pace,
+    /// Replica and first index of each frame. A row may change during the pass, so it is read again for its portion.
+    frames: Arc<[(ReplicaKey, Index)]>,
+    /// Number of the frames that earlier portions have covered.
+    taken: usize,
+    last_portion_bytes: u64,
+    /// Value of the journal's counter of appended bytes at the time of the last portion.
+    appended_bytes: u64,
+}
+
+impl PendingFrames {
+    /// Lists the frames of `segment` that the index names.
+    pub(super) fn list(shared: &Shared, segment: Segment, pace: Pace) -> Result<Self, KvError> {
+        let mut rows = shared.live_frames(segment.id, None, u64::MAX)?.frames;
+        // In a sorted segment, the order of the index is that of the file.
+        if pace == Pace::WithAppends && segment.sorting.is_none() {
+            rows.sort_by_key(|(_, row)| if row.is_small() { None } else { Some(row.place) });
+        }
+        let frames = rows.iter().map(|(key, row)| (*key, row.first)).collect();
+        let appended_bytes = shared.lock().counters.payload_bytes;
+        Ok(Self { segment: segment.id, pace, frames, taken: 0, last_portion_bytes: 0, appended_bytes })
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.taken == self.frames.len()
+    }
+
+    /// Removes the frames of the next portion. Returns the present rows of those that still lie in the segment.
+    pub(super) fn take_portion(&mut self, shared: &Shared) -> Result<Vec<(ReplicaKey, FrameRef)>, KvError> {
+        let appended_bytes = shared.lock().counters.payload_bytes;
+        let limit = self.next_portion_bytes(appended_bytes - self.appended_bytes, &shared.config);
+        self.appended_bytes = appended_bytes;
+        self.last_portion_bytes = limit;
+
+        let mut rows = Vec::new();
+        let mut bytes = 0;
+        while bytes < limit && !self.is_empty() {
+            let (key, first) = self.frames[self.taken];
+            self.taken += 1;
+            let row = index::frames_from(shared.kv.as_ref(), key, first, first.next(), 1)?.pop();
+            if let Some(row) = row.filter(|row| row.place.segment == self.segment) {
+                bytes += u64::from(row.length);
+                rows.push((key, row));
+            }
+        }
+        Ok(rows)
+    }
+
+    /// Size of the next portion in bytes, after `newly_appended_bytes`.
+    fn next_portion_bytes(&self, newly_appended_bytes: u64, config: &JournalConfig) -> u64 {
+        if self.pace == Pace::Fixed {
+            return config.rewrite_bytes;
+        }
+        let keeps_up = newly_appended_bytes.saturating_mul(PERCENT_OF_APPENDED) / 100;
+        // One portion may be late because of other background work. That must not make the next one huge.
+        let max_bytes = (2 * self.last_portion_bytes).min(config.segment_bytes / MAX_PORTION_FRACTION);
+        keeps_up.min(max_bytes).max(config.rewrite_bytes)
+    }
+}
