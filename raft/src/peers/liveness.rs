@@ -32,6 +32,12 @@ impl Peers {
         self.disconnected.send_replace(BTreeSet::new())
     }
 
+    /// Returns true if `node` has a stream to this node. A peer that has ended has none, and one that has fallen silent
+    /// loses its streams after some seconds.
+    pub fn is_connected(&self, node: NodeId) -> bool {
+        load::has_streams(&self.served, node)
+    }
+
     /// Returns true if all streams of `node` have ended, and its address refuses connections.
     /// No more entries arrive from it then. Takes at most the deadline of a control request.
     pub async fn is_down(&self, node: NodeId) -> bool {

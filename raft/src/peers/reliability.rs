@@ -162,6 +162,11 @@ impl Reliability {
         self.is_any_unreliable.load(Ordering::Relaxed) && self.unreliable.lock().contains(&node)
     }
 
+    /// Returns true if this node keeps failing, or a peer has reported that it does.
+    pub fn is_any_unreliable(&self) -> bool {
+        self.is_any_unreliable.load(Ordering::Relaxed)
+    }
+
     /// Returns true if this node keeps failing.
     pub fn is_self_unreliable(&self) -> bool {
         self.is_unreliable(self.me)

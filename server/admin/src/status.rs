@@ -57,7 +57,7 @@ pub fn repeated_outages(node: &NodeStatus) -> Option<String> {
     let left = TimeSpan(Duration::from_secs(probation.left.as_secs().max(1)));
     let outage = probation.last_outage.replace('_', " ");
     Some(format!(
-        "node {} keeps failing (last outage: {outage}): other nodes lead in its place for another {left}",
+        "node {} keeps failing (last outage: {outage}): reliable nodes lead in its place where they can, for another {left}",
         node.id
     ))
 }

@@ -202,7 +202,8 @@ impl Leadership {
     }
 
     /// Returns true if another node of the log should lead rather than this one. A node that has not reported a full disk
-    /// is better than one that has. Among the former, a reliable node is better than one that keeps failing.
+    /// is better than one that has. Among the former, a reliable node is better than one that keeps failing. A node that
+    /// is down reports nothing, and is never better.
     pub(crate) fn should_leave_lead_to_others(&self, key: ReplicaKey) -> bool {
         let peers = self.context.peers();
         let is_full = self.context.journal().low_space().is_some();
@@ -211,6 +212,6 @@ impl Leadership {
         }
         let is_better =
             |node| peers.space().low_space(node).is_none() && (is_full || !peers.reliability().is_unreliable(node));
-        self.catalog.other_nodes_of(key.group).into_iter().any(is_better)
+        self.catalog.other_nodes_of(key.group).into_iter().any(|node| peers.is_connected(node) && is_better(node))
     }
 }

@@ -24,6 +24,9 @@ use super::{Leadership, MAX_ELECTIONS};
 /// its only leader ends earlier.
 const ISOLATED_AFTER_TIMEOUTS: u32 = 2;
 
+/// That number while this node or a peer is unreliable. Such a node campaigns late, so that the election takes longer.
+const ISOLATED_AFTER_TIMEOUTS_BESIDE_UNRELIABLE: u32 = 5;
+
 /// The state of a node at one check.
 #[derive(Clone, Copy, Default)]
 struct Observation {
@@ -31,8 +34,9 @@ struct Observation {
     elapsed: Duration,
     /// Number of messages that peers have sent so far.
     messages: u64,
-    /// False for a node with fewer than two peers, which cannot distinguish its own failure from that of its peer.
-    has_several_peers: bool,
+    /// Number of peers that are connected to the node.
+    connected_peers: usize,
+    is_any_unreliable: bool,
     is_disk_stalled: bool,
 }
 
@@ -40,6 +44,9 @@ struct Observation {
 #[derive(Default)]
 struct OutageDetector {
     messages: u64,
+    /// True if several peers were connected at the time of the last message. A node with a single one cannot
+    /// distinguish its own failure from that of its peer.
+    had_several_peers: bool,
     /// Time for which the node has run since the last message of a peer.
     silence: Duration,
     /// The outage in progress. Symptoms that overlap belong to one outage, which is named for the first of them.
@@ -49,11 +56,14 @@ struct OutageDetector {
 impl OutageDetector {
     /// Returns the outage that has ended with this observation, if there is one.
     fn observe(&mut self, observation: Observation, options: &GroupOptions) -> Option<Outage> {
-        let Observation { elapsed, messages, has_several_peers, is_disk_stalled } = observation;
+        let Observation { elapsed, messages, connected_peers, is_any_unreliable, is_disk_stalled } = observation;
         // Followers begin an election after this time.
         let was_frozen = elapsed >= options.election_max + options.election_min;
-        // A node that has had no message since its start is still looking for its cluster.
-        let is_silent = has_several_peers && messages > 0 && messages == self.messages;
+        let has_new_messages = messages > self.messages;
+        if has_new_messages {
+            self.had_several_peers = connected_peers > 1;
+        }
+        let is_silent = self.had_several_peers && !has_new_messages;
         self.messages = messages;
         if !is_silent {
             self.silence = Duration::ZERO;
@@ -61,11 +71,13 @@ impl OutageDetector {
             self.silence += elapsed;
         }
 
+        let timeouts =
+            if is_any_unreliable { ISOLATED_AFTER_TIMEOUTS_BESIDE_UNRELIABLE } else { ISOLATED_AFTER_TIMEOUTS };
         let symptom = if was_frozen {
             Some(Outage::Freeze)
         } else if is_disk_stalled {
             Some(Outage::DiskStall)
-        } else if self.silence >= options.election_max * ISOLATED_AFTER_TIMEOUTS {
+        } else if self.silence >= options.election_max * timeouts {
             Some(Outage::Isolation)
         } else {
             None
@@ -88,10 +100,12 @@ impl Leadership {
             self.set_unreliable(reliability.judge());
             clock.sleep(options.heartbeat).await;
             let now = clock.monotonic();
+            let peers = self.context.peers();
             let observation = Observation {
                 elapsed: now.saturating_sub(checked_at),
                 messages: reliability.messages(),
-                has_several_peers: self.context.peers().others().len() > 1,
+                connected_peers: peers.others().into_iter().filter(|node| peers.is_connected(*node)).count(),
+                is_any_unreliable: reliability.is_any_unreliable(),
                 is_disk_stalled: self.context.journal().stalled().is_some(),
             };
             checked_at = now;
@@ -135,9 +149,14 @@ impl Leadership {
         if status.role != Role::Leader {
             return;
         }
-        let successors =
-            self.following(local).into_iter().filter(|replica| self.is_reliable_successor(&status, *replica));
-        let Some(to) = successors.max_by_key(|replica| status.matched.get(replica).copied()) else { return };
+        // A replica that is being moved away would hand the leadership back. The catalog has no entry for itself.
+        let log = self.catalog.log(group);
+        let stays = |replica| log.as_ref().is_none_or(|log| log.staying().any(|place| place.replica == replica));
+        let mut successors = self.following(local);
+        successors.retain(|replica| stays(*replica) && self.is_reliable_successor(&status, *replica));
+        let Some(to) = successors.into_iter().max_by_key(|replica| status.matched.get(replica).copied()) else {
+            return;
+        };
         // A transfer cannot be taken back, and the log accepts no appends until the successor has all entries.
         if !self.is_ready_with_space(&status, to) {
             return;
@@ -169,7 +188,8 @@ mod tests {
         let mut found = Vec::new();
         for (elapsed_ms, messages, is_disk_stalled) in checks {
             let elapsed = Duration::from_millis(elapsed_ms);
-            let observation = Observation { elapsed, messages, has_several_peers: true, is_disk_stalled };
+            let observation =
+                Observation { elapsed, messages, connected_peers: 2, is_any_unreliable: false, is_disk_stalled };
             found.extend(detector.observe(observation, &GroupOptions::DEFAULT));
         }
         found

@@ -98,12 +98,13 @@ pub(crate) enum Step {
 /// 1. A majority of them follows the leader.
 /// 2. If the group has a single voter so far, all of them follow.
 /// 3. If the change only drops voters, the replica that a move has added has the present membership.
-/// 4. The leader is one of them. Otherwise it hands over first.
+/// 4. The leader is one of them. Otherwise it hands over first, to a reliable node if there is one.
 pub(crate) fn next_step(
     wanted: &WantedMembership,
     log: Option<&CatalogLog>,
     status: &GroupStatus,
     following: &BTreeSet<ReplicaId>,
+    is_unreliable: &dyn Fn(NodeId) -> bool,
 ) -> Option<Step> {
     let change = next_change(wanted, status)?;
     let membership = &status.membership;
@@ -133,8 +134,9 @@ pub(crate) fn next_step(
     }
     if status.leader.is_some_and(|(leader, _)| !voters.contains(&leader)) {
         let successors = voters.intersection(following).filter(|id| membership.is_voter(**id));
+        let is_reliable = |id: &ReplicaId| membership.replicas.get(id).is_some_and(|node| !is_unreliable(*node));
         // The new replica is preferred, so that the leaders stay spread as they were.
-        let successor = successors.max_by_key(|id| (Some(**id) == arriving, matched(id)))?;
+        let successor = successors.max_by_key(|id| (is_reliable(id), Some(**id) == arriving, matched(id)))?;
         return Some(Step::HandOver(*successor));
     }
     Some(Step::Change(change))

@@ -29,6 +29,7 @@ fn entry(index: u64) -> EntryId {
 struct Group {
     status: GroupStatus,
     wanted: WantedMembership,
+    unreliable: Option<NodeId>,
 }
 
 impl Group {
@@ -45,7 +46,8 @@ impl Group {
             membership_committed: true,
             matched: voters.iter().map(|voter| (id(*voter), Some(entry(LAST)))).collect(),
         };
-        Self { status, wanted: WantedMembership { voters: places(wanted), learners: BTreeMap::new() } }
+        let wanted = WantedMembership { voters: places(wanted), learners: BTreeMap::new() };
+        Self { status, wanted, unreliable: None }
     }
 
     fn learner(mut self, replica: u64, matched: Option<u64>) -> Self {
@@ -88,7 +90,7 @@ impl Group {
             has_default_replicas: false,
             first_leader_epoch: quipu_state::LeaderEpoch::FIRST,
         };
-        next_step(&self.wanted, Some(&log), &self.status, &set(following))
+        next_step(&self.wanted, Some(&log), &self.status, &set(following), &|node| self.unreliable == Some(node))
     }
 
     /// Makes the change as a group would.
@@ -238,6 +240,13 @@ fn old_replica_leaves_only_after_the_new_one_has_every_entry_up_to_its_promotion
 #[test]
 fn leader_that_leaves_hands_over_to_the_new_replica_first() {
     assert_eq!(Group::new(&[1, 2, 3, 4], &[2, 3, 4]).moves(1, &[1, 2, 3, 4]), Some(Step::HandOver(id(4))));
+}
+
+#[test]
+fn leader_that_leaves_hands_over_to_no_node_that_keeps_failing() {
+    let mut group = Group::new(&[1, 2, 3, 4], &[2, 3, 4]);
+    group.unreliable = Some(NodeId::new(4));
+    assert_eq!(group.moves(1, &[1, 3, 4]), Some(Step::HandOver(id(3))));
 }
 
 #[test]

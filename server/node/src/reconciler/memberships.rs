@@ -147,7 +147,8 @@ impl Memberships {
                     log?.moving.as_ref().map(|moving| catalog::finish_move(group, moving.revision)),
                 ),
             };
-            match next_step(&wanted, log, &status, following) {
+            let is_unreliable = |node| self.context.peers().reliability().is_unreliable(node);
+            match next_step(&wanted, log, &status, following, &is_unreliable) {
                 Some(step) => Some(Work::Step(step)),
                 None if is_settled(&wanted, &status) => report.map(Box::new).map(Work::Report),
                 None => Some(Work::Wait),

@@ -81,7 +81,7 @@ impl Replicas {
     }
 
     /// Asks one replica after the other to campaign, until an election begins or a leader appears. If `should_lead` is
-    /// set, this replica is asked first.
+    /// set, this replica is asked first. If all decline, this one campaigns even though it would leave the lead to others.
     pub(super) async fn call_election(&self, replica: &LogReplica, should_lead: bool) {
         let key = replica.key();
         let group = replica.group();
@@ -94,14 +94,19 @@ impl Replicas {
             // This replica comes first, and the others keep their order.
             candidates.sort_by_key(|place| place.replica != key.replica);
         }
+        let mut have_all_declined = true;
         for candidate in candidates {
             if progress() != before {
                 return;
             }
             let has_accepted = clock.timeout(patience, self.ask_to_campaign(key, candidate)).await == Ok(true);
             if has_accepted {
+                have_all_declined = false;
                 clock.sleep(patience).await;
             }
+        }
+        if have_all_declined && progress() == before {
+            self.campaign_if_able(replica).await;
         }
     }
 
@@ -124,13 +129,18 @@ impl Replicas {
     }
 
     /// Makes `key` campaign, unless it has done so or has followed a leader since it woke up.
-    /// Returns false if it cannot lead.
+    /// Returns false if it cannot lead, or if another node should.
     pub(super) async fn campaign_once(&self, key: ReplicaKey) -> bool {
         let Some(RunState::Running(replica)) = self.table.state(key) else { return false };
+        !self.leadership.should_leave_lead_to_others(key) && self.campaign_if_able(&replica).await
+    }
+
+    /// Like [`campaign_once`](Self::campaign_once), but without regard to other nodes.
+    async fn campaign_if_able(&self, replica: &LogReplica) -> bool {
+        let key = replica.key();
         let group = replica.group();
-        let is_leaving = self.leadership.is_leaving();
-        let is_unfit = self.context.journal().stalled().is_some() || self.leadership.should_leave_lead_to_others(key);
-        if is_leaving || is_unfit || group.status().role == Role::Learner {
+        let is_stalled = self.context.journal().stalled().is_some();
+        if self.leadership.is_leaving() || is_stalled || group.status().role == Role::Learner {
             return false;
         }
         if group.last_heartbeat().is_none() && replica.activity().claim_campaign() {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use quipu_node::TransferError;
 use quipu_protocol::v1::{LogConfig, PlacementPolicy};
 use quipu_protocol::{LogId, NodeId, Term};
+use quipu_raft::group::GroupOptions;
 use quipu_raft::{Outage, Role};
 
 use crate::cluster::{Cluster, address, batch};
@@ -184,6 +185,53 @@ async fn leaders_stay_if_all_nodes_are_unreliable() {
     cluster.environment.clock.sleep(Duration::from_secs(20)).await;
     assert!(cluster.ids().into_iter().all(|node| is_unreliable(&cluster, node)));
     assert_eq!(leaderships(&cluster), settled);
+}
+
+#[tokio::test(start_paused = true)]
+async fn logs_wake_up_at_once_if_the_only_reliable_node_is_down() {
+    let mut cluster = Cluster::on_paused_clock(3).sleeping_after(Some(Duration::from_secs(1))).found().await;
+    let logs = create_logs(&cluster, "log", 6, LogConfig::default()).await;
+    sleep_until_all_logs_do(&cluster, logs.len()).await;
+    cluster.kill(3);
+    for node in [1, 2, 1, 2] {
+        freeze_once(&cluster, node).await;
+    }
+    assert!(is_unreliable(&cluster, 1) && is_unreliable(&cluster, 2));
+    sleep_until_all_logs_do(&cluster, logs.len()).await;
+
+    for log in &logs {
+        let began = cluster.environment.clock.monotonic();
+        cluster.append(log, "second").await;
+        let waited = cluster.environment.clock.monotonic() - began;
+        assert!(waited < GroupOptions::DEFAULT.election_min, "{log} has waited {waited:?} for an election timeout");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_is_not_blamed_for_the_silence_of_its_last_peer() {
+    let (mut cluster, _) = with_awake_log().await;
+    cluster.kill(3);
+    cluster.environment.clock.sleep(OUTAGE).await;
+    for _ in 0..3 {
+        freeze_once(&cluster, 2).await;
+    }
+    assert_eq!([1, 2].map(|node| is_unreliable(&cluster, node)), [false, true]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_election_among_unreliable_nodes_is_no_isolation() {
+    let cluster = Cluster::on_paused_clock(3).found().await;
+    for node in [1, 2, 3, 1, 2, 3] {
+        freeze_once(&cluster, node).await;
+    }
+    let isolations = || [1, 2, 3].map(|node| cluster.node(node).reliability().outages(Outage::Isolation));
+    for node in [1, 2, 3] {
+        cluster.freeze(node);
+        cluster.environment.clock.sleep(2 * OUTAGE).await;
+        cluster.thaw(node);
+        cluster.environment.clock.sleep(OUTAGE).await;
+    }
+    assert_eq!(isolations(), [0; 3]);
 }
 
 #[tokio::test(start_paused = true)]
