@@ -10,7 +10,8 @@
 //! entry is proposed, so that the followers race for that entry and the slower one pauses next. It ends at once if
 //! a commit is late, if a client begins to read a follower, or if the node [withholds](super::withheld) too much.
 //!
-//! A pause relies on the other followers. So none begins while one of them is on a node that keeps failing.
+//! A pause relies on the other followers. So none begins while one of them is on a node that keeps failing, or
+//! that is occupied with copies of logs.
 //!
 //! During a pause, the leader's own fsync is not reported to openraft until a follower answers. That saves a
 //! wake-up, and openraft could commit nothing before that answer.
@@ -79,8 +80,8 @@ pub(crate) struct Acknowledgement {
     pub(crate) index: u64,
     /// True if nobody reads the follower.
     pub(crate) is_unread: bool,
-    /// True if the follower's node keeps failing.
-    pub(crate) is_unreliable: bool,
+    /// True if the follower's node keeps failing, or receives copies of logs.
+    pub(crate) may_stall: bool,
 }
 
 #[derive(Default)]
@@ -194,7 +195,7 @@ impl SpareFollower {
         let mut pace = self.pace.lock();
         pace.report_flushes();
         let is_slowest = pace.on_acknowledged(acknowledgement);
-        let is_needed = pace.matched.iter().any(|other| other.follower != follower && other.is_unreliable);
+        let is_needed = pace.matched.iter().any(|other| other.follower != follower && other.may_stall);
         let may_pause = is_slowest && is_unread && !is_needed && pace.is_busy && pace.pause.is_none();
         if may_pause && let Some(last) = pace.last_entry {
             point!("spare-follower-paused");
@@ -266,7 +267,7 @@ mod tests {
     use super::*;
 
     fn answer(follower: u64, index: u64) -> Acknowledgement {
-        Acknowledgement { follower: ReplicaId::new(follower), index, is_unread: true, is_unreliable: false }
+        Acknowledgement { follower: ReplicaId::new(follower), index, is_unread: true, may_stall: false }
     }
 
     /// Numbers of those of 12 entries that the slower follower receives at once.
@@ -373,9 +374,8 @@ mod tests {
             for index in 1..=2 {
                 spare.on_entry(small_entry());
                 for follower in 0..2 {
-                    let is_unreliable = follower == unreliable;
-                    spare
-                        .on_acknowledged(Acknowledgement { is_unreliable, ..answer(follower, index) }, &Arc::default());
+                    let may_stall = follower == unreliable;
+                    spare.on_acknowledged(Acknowledgement { may_stall, ..answer(follower, index) }, &Arc::default());
                 }
             }
             spare.pace.lock().pause.is_some()

@@ -4,12 +4,13 @@
 //! thread that committed them. Votes, truncations and purges wait for stable storage. The journal
 //! preserves the order of all four.
 
+mod next_copied;
+
 use std::collections::VecDeque;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds, RangeInclusive};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -30,6 +31,12 @@ use crate::term_ends;
 use crate::traces::Traces;
 use crate::types::{self, Entry, RaftLogId, TypeConfig, Vote, entry};
 
+pub use next_copied::CopyRead;
+pub(crate) use next_copied::NextCopied;
+
+/// Size limit of a short read for a follower, in bytes. Reading and sending that much takes about as long as an append.
+const SHORT_READ_BYTES: u64 = 128 << 10;
+
 /// Delay before a read is retried if the journal could not locate its entries.
 const INDEX_RETRY: Duration = Duration::from_millis(100);
 
@@ -46,24 +53,9 @@ pub struct LogStore {
     gate: Option<Arc<dyn FlushGate>>,
     vote_watcher: Option<Arc<dyn VoteWatcher>>,
     next_copied: NextCopied,
+    /// Index after the last entry that this clone has read for a follower.
+    next_sent: Option<u64>,
     ahead: ReadAhead,
-}
-
-/// Index at which the copy to a new replica continues. openraft does not say for which replica it reads, so the
-/// connection to a learner announces its next read here. Only that read yields to commits: a commit may depend on any
-/// entry that a voter lacks. Clones share the index.
-#[derive(Clone, Default)]
-pub(crate) struct NextCopied(Arc<AtomicU64>);
-
-impl NextCopied {
-    pub(crate) fn set(&self, index: u64) {
-        self.0.store(index, Ordering::Relaxed);
-    }
-
-    fn is(&self, index: u64) -> bool {
-        // The initial value 0 announces nothing, since a copy continues only after an entry.
-        index != 0 && self.0.load(Ordering::Relaxed) == index
-    }
 }
 
 /// Entries that one reader has read beyond its last request. They are committed, so they never change.
@@ -112,6 +104,7 @@ impl LogStore {
             gate: None,
             vote_watcher: None,
             next_copied: NextCopied::default(),
+            next_sent: None,
             ahead: ReadAhead::default(),
         }
     }
@@ -150,11 +143,11 @@ impl LogStore {
         self.durable.subscribe()
     }
 
-    /// Reads entries of `start..end`, at least one if there is any. Retries while the journal's
+    /// Reads entries of `range`, at least one if there is any. Retries while the journal's
     /// index cannot be read: the index is a cache, and its failure must not stop the replica.
-    async fn read(&self, method: ReadMethod, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+    async fn read(&self, method: ReadMethod, range: Range<u64>, max_bytes: u64) -> io::Result<Vec<Entry>> {
         let entries = loop {
-            match read_as(method, &self.journal, self.key, start..end, self.read_bytes).await {
+            match read_as(method, &self.journal, self.key, range.clone(), max_bytes).await {
                 Err(ReadError::Index(error)) if error.is_transient() => {
                     tracing::debug!(key = %self.key, %error, "entries cannot be read yet");
                     Runtime::sleep(INDEX_RETRY).await;
@@ -168,7 +161,7 @@ impl LogStore {
             self.key
         );
         assert!(
-            entries.iter().all(|entry| (start..end).contains(&entry.id.index.get())),
+            entries.iter().all(|entry| range.contains(&entry.id.index.get())),
             "{}: a read keeps to its range",
             self.key
         );
@@ -182,7 +175,7 @@ impl LogStore {
         let mut entries = Vec::new();
         for index in range {
             if ahead.is_empty() {
-                ahead = self.read(Journal::read, index, committed_end).await?.into();
+                ahead = self.read(Journal::read, index..committed_end, self.read_bytes).await?.into();
             }
             let entry = ahead.pop_front().ok_or_else(|| gone(index))?;
             assert_eq!(
@@ -241,7 +234,7 @@ impl LogStore {
                 if next >= end {
                     return Ok(None);
                 }
-                let entries = this.read(Journal::read, next, end).await?;
+                let entries = this.read(Journal::read, next..end, this.read_bytes).await?;
                 let last = entries.last().ok_or_else(|| gone(next))?;
                 let after = last.log_id.index + 1;
                 io::Result::Ok(Some((stream::iter(entries.into_iter().map(Ok)), after)))
@@ -380,8 +373,12 @@ impl RaftLogReader<TypeConfig> for LogStore {
         self.entries(range).try_collect().await
     }
 
-    /// Reads entries that a leader sends to its followers. Returns none instead of an error in two
-    /// cases:
+    /// Reads entries that a leader sends to its followers.
+    ///
+    /// The first read for a follower is short, because the copies of many logs to a new node begin at the same moment,
+    /// and each is [paced](crate::peers::copy_pace) only after its read.
+    ///
+    /// Returns no entries instead of an error in two cases:
     ///
     /// - The entries are corrupt. The leader then sends only heartbeats, until its node has
     ///   transferred the leadership and stops this replica.
@@ -392,16 +389,21 @@ impl RaftLogReader<TypeConfig> for LogStore {
             let purged = self.journal.replica(self.key).and_then(|state| state.purged);
             purged.is_some_and(|purged| start <= purged.index.get())
         };
-        let method: ReadMethod = if self.next_copied.is(start) {
+        let copy = self.next_copied.read_from(start);
+        let is_short = copy == Some(CopyRead::Short) || self.next_sent != Some(start);
+        let max_bytes = if is_short { self.read_bytes.min(SHORT_READ_BYTES) } else { self.read_bytes };
+        let method: ReadMethod = if copy.is_some() {
             quipu_protocol::point!("copy-read-in-background");
             Journal::read_in_background
         } else {
             Journal::read
         };
-        match self.read(method, start, end).await {
-            Err(_) if self.journal.damage(self.key).is_some() || is_purged() => Ok(Vec::new()),
-            read => read,
-        }
+        let entries = match self.read(method, start..end, max_bytes).await {
+            Err(_) if self.journal.damage(self.key).is_some() || is_purged() => Vec::new(),
+            read => read?,
+        };
+        self.next_sent = entries.last().map(|last| last.log_id.index + 1);
+        Ok(entries)
     }
 
     async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = Result<Entry, io::Error>> + OptionalSend

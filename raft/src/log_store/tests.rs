@@ -3,7 +3,10 @@
 use std::pin::pin;
 
 use futures_util::FutureExt as _;
+use prost::Message as _;
 use quipu_fakes::SeededRandom;
+use quipu_formats::stored;
+use quipu_formats::stored::entry::Payload;
 use quipu_protocol::{ClusterId, Incarnation, LogId, NodeId};
 use quipu_storage::journal::{JournalConfig, Owner};
 use quipu_storage::{Lane, MemoryDisk, MemoryKv};
@@ -71,7 +74,7 @@ async fn entries_that_may_be_replaced_are_not_read_ahead() {
 #[tokio::test]
 async fn only_the_announced_read_of_a_copy_waits_behind_the_reads_of_clients() {
     let (store, disk) = cold_store(ENTRIES - 1).await;
-    store.next_copied().set(100);
+    store.next_copied().set(100, CopyRead::Full);
     disk.hold();
     for _ in 0..10 {
         store.journal().read_for_client(KEY, Index::new(0)..Index::new(1), 1, Box::new(drop));
@@ -83,4 +86,21 @@ async fn only_the_announced_read_of_a_copy_waits_behind_the_reads_of_clients() {
         assert_eq!(store.journal().waiting_reads().internal, waiting, "the read from {start}");
     }
     disk.release();
+}
+
+#[tokio::test]
+async fn reads_for_a_follower_are_short_at_first_and_beside_appends() {
+    let (mut store, _) = cold_store(ENTRIES - 1).await;
+    let large = |index| quipu_storage::journal::Entry {
+        id: EntryId { term: Term::new(1), index: Index::new(index) },
+        payload: stored::Entry { payload: Some(Payload::Command(vec![0; 60_000].into())) }.encode_to_vec().into(),
+    };
+    let end = ENTRIES + 50;
+    done(|done| store.journal().append(KEY, (ENTRIES..end).map(large).collect(), done)).await.unwrap();
+
+    assert_eq!(store.limited_get_log_entries(ENTRIES, end).await.unwrap().len(), 2);
+    store.next_copied().set(ENTRIES + 2, CopyRead::Short);
+    assert_eq!(store.limited_get_log_entries(ENTRIES + 2, end).await.unwrap().len(), 2);
+    store.next_copied().set(ENTRIES + 4, CopyRead::Full);
+    assert!(store.limited_get_log_entries(ENTRIES + 4, end).await.unwrap().len() > 10);
 }

@@ -3,11 +3,13 @@
 //! Only replicas without a vote are slowed, so no commit ever waits for this limit. The growth of a log
 //! during its copy is not charged, so a copy ends at any rate.
 
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use quipu_protocol::environment::Clock;
-use quipu_protocol::point;
+use quipu_protocol::{NodeId, point};
 
 use crate::RateLimiter;
 
@@ -18,15 +20,34 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Unused time that a late copy may make up for. Timers are late by about a millisecond.
 const MAX_CREDIT: Duration = Duration::from_millis(2);
 
+/// Number of bytes that take as much CPU time to read and to send as one entry or batch takes by itself. The rates
+/// that protect appends count this much more for each of them.
+pub const BYTES_PER_ENTRY: u64 = 1 << 10;
+
+/// A part of a copy.
+#[derive(Clone, Copy, Debug)]
+pub struct CopiedPart {
+    /// Its size in bytes.
+    pub bytes: u64,
+    /// Number of its entries; 0 for a chunk.
+    pub entries: u64,
+}
+
 /// Rate limits that all copies of a node share.
 #[derive(Default)]
-pub struct CopyPace(Mutex<State>);
+pub struct CopyPace {
+    state: Mutex<State>,
+    /// True unless `State::receivers` is empty. Each append reads this flag, without the lock.
+    has_receivers: AtomicBool,
+}
 
 #[derive(Default)]
 struct State {
     /// The limit that always applies, and the one that applies only while a node is busy.
     limits: [Limit; 2],
     busy_until: Duration,
+    /// The nodes that have received a part of a copy lately, each with the time of the last one.
+    receivers: BTreeMap<NodeId, Duration>,
 }
 
 #[derive(Default)]
@@ -39,7 +60,7 @@ struct Limit {
 impl CopyPace {
     /// Sets the rates in bytes per second; `None` for no limit.
     pub fn set_rates(&self, always: Option<u64>, while_busy: Option<u64>) {
-        for (limit, rate) in self.0.lock().limits.iter_mut().zip([always, while_busy]) {
+        for (limit, rate) in self.state.lock().limits.iter_mut().zip([always, while_busy]) {
             if limit.rate != rate {
                 *limit = Limit { rate, limiter: RateLimiter::default() };
             }
@@ -48,35 +69,55 @@ impl CopyPace {
 
     /// Records that clients append to a log of this node.
     pub fn record_append(&self, now: Duration) {
-        self.0.lock().busy_until = now + BUSY_FOR;
+        self.state.lock().busy_until = now + BUSY_FOR;
     }
 
     /// True if a client has appended to a log of this node within the last second.
     pub fn is_busy(&self, now: Duration) -> bool {
-        now < self.0.lock().busy_until
+        now < self.state.lock().busy_until
     }
 
-    /// Waits until `bytes` may be copied. `is_peer_busy` reports if the receiving node is busy. It returns `None`
+    /// Records that a part of a copy is sent to `node`.
+    pub(crate) fn record_copy(&self, node: NodeId, now: Duration) {
+        let mut state = self.state.lock();
+        state.receivers.insert(node, now);
+        self.has_receivers.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns true if `node` has received a part of a copy within the last second.
+    pub(crate) fn is_copying_to(&self, node: NodeId, clock: &dyn Clock) -> bool {
+        if !self.has_receivers.load(Ordering::Relaxed) {
+            return false;
+        }
+        let now = clock.monotonic();
+        let mut state = self.state.lock();
+        state.receivers.retain(|_, sent_at| now < *sent_at + BUSY_FOR);
+        self.has_receivers.store(!state.receivers.is_empty(), Ordering::Relaxed);
+        state.receivers.contains_key(&node)
+    }
+
+    /// Waits until `part` may be copied. `is_peer_busy` reports if the receiving node is busy. It returns `None`
     /// to end the wait without a charge.
-    pub async fn admit(&self, clock: &dyn Clock, bytes: u64, is_peer_busy: impl Fn() -> Option<bool>) {
+    pub async fn admit(&self, clock: &dyn Clock, part: CopiedPart, is_peer_busy: impl Fn() -> Option<bool>) {
         while let Some(is_busy) = is_peer_busy() {
-            let Err(wait) = self.charge(clock.monotonic(), bytes, is_busy) else { return };
+            let Err(wait) = self.charge(clock.monotonic(), part, is_busy) else { return };
             point!("copy-delayed");
             clock.sleep(wait.min(RECHECK_INTERVAL)).await;
         }
     }
 
-    /// Charges `bytes` to the limits that apply. If one of them is used up, it fails with the time until the next
+    /// Charges `part` to the limits that apply. If one of them is used up, it fails with the time until the next
     /// attempt.
-    fn charge(&self, now: Duration, bytes: u64, is_peer_busy: bool) -> Result<(), Duration> {
-        let mut state = self.0.lock();
+    fn charge(&self, now: Duration, part: CopiedPart, is_peer_busy: bool) -> Result<(), Duration> {
+        let mut state = self.state.lock();
         let in_force = if is_peer_busy || now < state.busy_until { 2 } else { 1 };
         let limits = &mut state.limits[..in_force];
         let wait = limits.iter().map(|limit| limit.limiter.wait(now, MAX_CREDIT)).max().unwrap_or_default();
         if !wait.is_zero() {
             return Err(wait);
         }
-        for limit in limits {
+        let cost_while_busy = part.bytes + part.entries * BYTES_PER_ENTRY;
+        for (limit, bytes) in limits.iter_mut().zip([part.bytes, cost_while_busy]) {
             if let Some(rate) = limit.rate {
                 limit.limiter.charge(now, bytes, rate);
             }
@@ -91,18 +132,45 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
+    const fn chunk(bytes: u64) -> CopiedPart {
+        CopiedPart { bytes, entries: 0 }
+    }
+
     #[test]
     fn busy_rate_counts_only_while_either_node_is_busy() {
         let pace = CopyPace::default();
         pace.set_rates(None, Some(100));
-        assert_eq!([pace.charge(SECOND, 900, false), pace.charge(SECOND, 900, true)], [Ok(()), Ok(())]);
+        assert_eq!([pace.charge(SECOND, chunk(900), false), pace.charge(SECOND, chunk(900), true)], [Ok(()), Ok(())]);
         assert_eq!(
-            [pace.charge(SECOND, 1, false), pace.charge(SECOND, 1, true)],
+            [pace.charge(SECOND, chunk(1), false), pace.charge(SECOND, chunk(1), true)],
             [Ok(()), Err(9 * SECOND - MAX_CREDIT)]
         );
         pace.record_append(SECOND);
-        assert!(pace.charge(SECOND, 1, false).is_err());
-        assert!(pace.charge(SECOND + BUSY_FOR, 1, false).is_ok());
+        assert!(pace.charge(SECOND, chunk(1), false).is_err());
+        assert!(pace.charge(SECOND + BUSY_FOR, chunk(1), false).is_ok());
+    }
+
+    #[test]
+    fn entries_count_only_for_the_busy_rate() {
+        let wait_after_entry = |always, while_busy| {
+            let pace = CopyPace::default();
+            pace.set_rates(always, while_busy);
+            pace.charge(SECOND, CopiedPart { bytes: BYTES_PER_ENTRY, entries: 1 }, true).unwrap();
+            pace.charge(SECOND, chunk(1), true).unwrap_err() + MAX_CREDIT
+        };
+        assert_eq!(wait_after_entry(Some(BYTES_PER_ENTRY), None), SECOND);
+        assert_eq!(wait_after_entry(None, Some(BYTES_PER_ENTRY)), 2 * SECOND);
+    }
+
+    #[test]
+    fn node_counts_as_a_receiver_for_a_second() {
+        let clock = quipu_fakes::TestClock::stopped();
+        let pace = CopyPace::default();
+        let is_copying_to = |node| pace.is_copying_to(NodeId::new(node), &clock);
+        pace.record_copy(NodeId::new(3), clock.monotonic());
+        assert_eq!([2, 3].map(is_copying_to), [false, true]);
+        clock.advance(BUSY_FOR);
+        assert!(!is_copying_to(3));
     }
 
     #[test]
@@ -110,7 +178,7 @@ mod tests {
         let pace = CopyPace::default();
         let is_admitted = |rate| {
             pace.set_rates(Some(rate), None);
-            pace.charge(SECOND, 900, false).is_ok()
+            pace.charge(SECOND, chunk(900), false).is_ok()
         };
         assert_eq!([1, 1, 2].map(is_admitted), [true, false, true]);
     }

@@ -133,7 +133,7 @@ pub(super) async fn read_chunk(
     let bytes = data.len() as u64;
     let buffer = shared.read_buffers.resize(buffer, bytes);
     let buffer = buffer.ok_or_else(|| v1::Error::too_large("max_chunk_bytes", MAX_CHUNK_BYTES as u64, bytes))?;
-    background::admit(shared, bytes).await;
+    background::admit(shared, bytes, 0).await;
     if let Some(session) = session {
         session.on_answer(bytes, OffsetRange::default());
     }

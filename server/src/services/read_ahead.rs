@@ -25,8 +25,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Size of a portion in bytes, unless one entry is larger.
 const FULL_PORTION_BYTES: u64 = 4 << 20;
-/// Size of a portion for a background read on a busy node. It is smaller, because appends wait for the disk meanwhile.
-const BUSY_PORTION_BYTES: u64 = 1 << 20;
+/// Size of a portion for a background read on a busy node. Appends may have to wait while the disk reads a portion,
+/// and while its entries are decoded. That takes about as long as an append.
+const BUSY_PORTION_BYTES: u64 = 128 << 10;
 
 /// Maximum number of readers of a node that read ahead.
 const MAX_READERS: usize = 8;

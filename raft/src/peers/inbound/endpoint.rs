@@ -18,6 +18,7 @@ use quipu_storage::journal::{EntryId, LowSpace};
 use super::appends;
 use super::error::EndpointError;
 use crate::group::{ElectionState, Group, GroupStatus, ImplausibleRequest, MembershipChange, Readers, SpareFollower};
+use crate::log_store::CopyRead;
 use crate::machine::Machine;
 use crate::peers::framing::convert::RaftSnapshot;
 use crate::types::{self, AppendAnswer, Member, TypeConfig, Vote};
@@ -74,7 +75,7 @@ pub trait Endpoint: Send + Sync {
     /// Returns [`Machine::appended_bytes`] if this replica leads and `to` is its learner.
     fn bytes_for_learner(&self, to: ReplicaId) -> Option<u64>;
     /// Announces that the next read from `index` on is for a learner, and may yield the disk to commits.
-    fn expect_copy_from(&self, index: u64);
+    fn expect_copy_from(&self, index: u64, read: CopyRead);
     /// Completes when the status may have changed since this call.
     fn status_changes(&self) -> BoxFuture<'static, ()>;
     /// Sends heartbeats now, as a leader.
@@ -240,8 +241,8 @@ impl<M: Machine> Endpoint for Group<M> {
         if self.leads_learner(to) { self.view(Machine::appended_bytes) } else { None }
     }
 
-    fn expect_copy_from(&self, index: u64) {
-        self.next_copied().set(index);
+    fn expect_copy_from(&self, index: u64, read: CopyRead) {
+        self.next_copied().set(index, read);
     }
 
     fn status_changes(&self) -> BoxFuture<'static, ()> {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quipu_protocol::chunk_list::{ChunkList, ChunkRef, Level};
 use quipu_protocol::{Digest, LogId, Offset, point};
+use quipu_raft::peers::CopiedPart;
 use quipu_state::log::ChunkOwners;
 
 use super::fetch::Fetcher;
@@ -136,7 +137,11 @@ impl Check<'_> {
         }
         let context = &self.fetcher.owner.context;
         let bytes = data.as_ref().map_or(0, Bytes::len) as u64;
-        context.peers().copy_pace().admit(&*context.environment().clock, bytes, || Some(false)).await;
+        context
+            .peers()
+            .copy_pace()
+            .admit(&*context.environment().clock, CopiedPart { bytes, entries: 0 }, || Some(false))
+            .await;
         Ok(data)
     }
 

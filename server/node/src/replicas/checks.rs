@@ -25,8 +25,15 @@ const MIN_SLEEP_WITHOUT_SPACE: Duration = Duration::from_secs(60);
 
 /// While clients append, only this fraction (1/16) of the permitted background wake-ups runs without pauses.
 const BUSY_SHARE: usize = 16;
-/// Pause after each further wake-up. A hard limit instead would let a few slow copies keep all other logs waiting.
+/// Pause after each further wake-up, for each replica beyond that share. So few copies run at a time, and each ends
+/// soon. A hard limit instead would let a few slow copies keep all other logs waiting.
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
+/// Longest such pause.
+const MAX_BUSY_PAUSE: Duration = Duration::from_millis(250);
+
+/// Number of heartbeat intervals after which a node with a new disk knows if its logs are busy. It learns that from
+/// the heartbeats of their leaders.
+const BEATS_TO_NOTICE_APPENDS: u32 = 7;
 
 /// Work of a sleeping replica.
 #[derive(Clone, Copy)]
@@ -79,16 +86,20 @@ struct WakeUp {
     was_interrupted: bool,
     /// Number of replicas that are awake for background work.
     permits_in_use: usize,
-    /// True if clients append to logs of this node.
+    /// True if clients append to logs of this node, or if that is not known yet.
     is_node_busy: bool,
 }
 
 impl WakeUp {
-    /// Returns true if [`BUSY_PAUSE`] has to follow, on a node with `limit` permits. No pause follows an interrupted
+    /// Returns the pause that has to follow, on a node with `limit` permits. No pause follows an interrupted
     /// log: it was awake beside the same clients before the crash, and the node is not ready until it has run again.
-    fn needs_pause(&self, limit: usize) -> bool {
-        let exceeds_share = self.permits_in_use >= limit.div_ceil(BUSY_SHARE);
-        exceeds_share && self.is_node_busy && !self.was_interrupted
+    fn pause(&self, limit: usize) -> Option<Duration> {
+        if !self.is_node_busy || self.was_interrupted {
+            return None;
+        }
+        let beyond_share = self.permits_in_use.checked_sub(limit.div_ceil(BUSY_SHARE))?;
+        let factor = u32::try_from(beyond_share + 1).unwrap_or(u32::MAX);
+        Some(BUSY_PAUSE.saturating_mul(factor).min(MAX_BUSY_PAUSE))
     }
 }
 
@@ -101,6 +112,10 @@ impl Replicas {
         let limit = self.context.config().sleep.background_wake_ups;
         let permits = Arc::new(Semaphore::new(limit));
         let clock = self.context.clock();
+        let mut knows_load_from = clock.monotonic();
+        if self.context.identity().boot_count <= 1 {
+            knows_load_from += self.context.config().group.heartbeat * BEATS_TO_NOTICE_APPENDS;
+        }
         // The semaphore is never closed.
         while let Ok(permit) = Arc::clone(&permits).acquire_owned().await
             && !self.leadership.is_leaving()
@@ -112,13 +127,14 @@ impl Replicas {
                         self.table.lock().sleeper(key.group).is_some_and(|sleeper| sleeper.was_interrupted);
                     self.check(key, sleep, permit).await;
                     let is_woken = !self.table.lock().still_sleeps(key.group, sleep);
+                    let now = clock.monotonic();
                     let wake_up = WakeUp {
                         was_interrupted,
                         permits_in_use: limit - permits.available_permits(),
-                        is_node_busy: self.context.peers().copy_pace().is_busy(clock.monotonic()),
+                        is_node_busy: now < knows_load_from || self.context.peers().copy_pace().is_busy(now),
                     };
-                    if is_woken && wake_up.needs_pause(limit) {
-                        clock.sleep(BUSY_PAUSE).await;
+                    if is_woken && let Some(pause) = wake_up.pause(limit) {
+                        clock.sleep(pause).await;
                     }
                 }
                 NextCheck::After(left) => drop(clock.timeout(left, self.table.earlier_check()).await),
@@ -160,6 +176,7 @@ impl Replicas {
         sleeper.record_bytes = findings.record_bytes;
         sleeper.is_applied = findings.is_applied;
         sleeper.range = findings.range;
+        let was_interrupted = sleeper.was_interrupted;
 
         match decide(findings.work, sleeper, &timing) {
             Next::Sleep => {}
@@ -167,6 +184,10 @@ impl Replicas {
             // Without a majority, the replica would hold its permit for several election timeouts, and delay the other
             // logs.
             Next::Wake { .. } if !can_elect => logs.schedule_check(key.group, timing.now + timing.retry_delay),
+            Next::Wake { should_lead: false } if was_interrupted => {
+                drop(logs);
+                self.wake(key, sleep, Cause::Interruption { permit });
+            }
             Next::Wake { should_lead } => {
                 drop(logs);
                 if should_lead {
@@ -283,9 +304,9 @@ mod tests {
     #[test]
     fn busy_node_pauses_between_wake_ups_except_for_interrupted_logs() {
         let beside_clients = WakeUp { was_interrupted: false, permits_in_use: 4, is_node_busy: true };
-        assert!(beside_clients.needs_pause(64));
-        assert!(!WakeUp { was_interrupted: true, ..beside_clients }.needs_pause(64));
-        assert!(!WakeUp { permits_in_use: 3, ..beside_clients }.needs_pause(64));
-        assert!(!WakeUp { is_node_busy: false, ..beside_clients }.needs_pause(64));
+        let pause_with = |permits_in_use| WakeUp { permits_in_use, ..beside_clients }.pause(64);
+        assert_eq!([3, 4, 5, 64].map(pause_with), [None, Some(BUSY_PAUSE), Some(BUSY_PAUSE * 2), Some(MAX_BUSY_PAUSE)]);
+        assert_eq!(WakeUp { was_interrupted: true, ..beside_clients }.pause(64), None);
+        assert_eq!(WakeUp { is_node_busy: false, ..beside_clients }.pause(64), None);
     }
 }

@@ -65,7 +65,12 @@ struct Member {
 impl Replicas {
     /// Looks after a replica that has woken up, until it begins to fall asleep.
     pub(super) async fn run_until_idle(self: &Arc<Self>, replica: &LogReplica, cause: Cause) {
+        let mut interruption_permit = None;
         let (work_permit, election_permit, should_lead) = match cause {
+            Cause::Interruption { permit } => {
+                interruption_permit = Some(permit);
+                (None, None, Some(false))
+            }
             Cause::Work { permit, should_lead } => (Some(permit), None, Some(should_lead)),
             Cause::Request { permit } => (None, permit, Some(false)),
             Cause::Message { permit } => {
@@ -75,11 +80,15 @@ impl Replicas {
             Cause::NeverSleeps => (None, None, None),
         };
         let hold_until_elected = async {
-            let Some(permit) = election_permit else { return };
+            if election_permit.is_none() && interruption_permit.is_none() {
+                return;
+            }
             let clock = self.context.clock();
             let timing = &self.context.config().group;
             // A log without a majority must not keep the others asleep.
             let _ = clock.timeout(timing.election_max, replica.group().leader_known()).await;
+            drop(interruption_permit);
+            let Some(permit) = election_permit else { return };
             if clock.monotonic().saturating_sub(replica.activity().started()) < timing.election_min {
                 self.wake_admission.end_in_time(permit);
             } else {

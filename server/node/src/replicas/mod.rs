@@ -71,6 +71,9 @@ const START_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reason for the start of a replica.
 enum Cause {
+    /// A crash has left the replica with uncommitted entries. The permit of its check lasts only until the log has a
+    /// leader, because the log's clients will probably keep it awake.
+    Interruption { permit: OwnedSemaphorePermit },
     /// The replica belongs to a coordinator, or the node keeps all logs awake.
     NeverSleeps,
     /// A client needs the replica.

@@ -236,8 +236,7 @@ impl Reader {
         }
         let bytes = size_of_batches(&records.batches);
         if let Some(limit) = &mut self.background_bytes {
-            *limit = background::admit(&self.shared, bytes).await;
-            self.ahead.is_node_busy = *limit == background::BUSY_ANSWER_BYTES;
+            *limit = background::admit(&self.shared, bytes, records.batches.len() as u64).await;
         }
         if let Some(credit) = &mut self.credit {
             let pause = self.shared.node.archives().pause_for(self.replica.view(), credit, bytes);
@@ -291,7 +290,10 @@ impl Reader {
             let staleness = self.conditions.check_age(&self.shared, &mut self.replica).await?;
             let buffer = self.shared.read_buffers.reserve(max_bytes.max(self.last_bytes)).await;
             let read = match self.background_bytes {
-                Some(limit) => self.ahead.read(&mut self.replica, self.next, limit.min(max_bytes)).await,
+                Some(limit) => {
+                    self.ahead.is_node_busy = self.shared.node.is_busy();
+                    self.ahead.read(&mut self.replica, self.next, limit.min(max_bytes)).await
+                }
                 None => self.replica.read(self.next, max_bytes).await,
             };
             let read = read.map_err(|error| refusal(&self.shared, &self.name, &self.replica, self.next, error))?;

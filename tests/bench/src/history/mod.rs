@@ -54,7 +54,7 @@ pub(crate) struct HistoryArguments {
     #[arg(long, value_name = "DURATION", default_value = "8s", value_parser = parse_duration)]
     down: Duration,
     /// Longest time for one measurement of the busy log. 0s leaves the busy log out.
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
     busy: Duration,
     #[command(flatten)]
     pub(crate) common: CommonArguments,
@@ -108,6 +108,7 @@ async fn measure_busy_log(history: &History<'_>, figures: &mut Figures) {
     let alone = busy.p99_during(tokio::time::sleep(limit)).await;
     figures.add("p99 alone, ms", alone);
     for (work, name) in WORKS {
+        wait_until_asleep(&history.cluster, history.arguments.logs).await;
         history.prepare(work).await;
         let stopwatch = Stopwatch::start();
         let beside = busy.p99_during(tokio::time::timeout(limit, history.run(work))).await;

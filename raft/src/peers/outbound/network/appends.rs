@@ -131,11 +131,13 @@ where
         let goes_on = response.is_success();
         if goes_on && let Some(last) = sent.last {
             let peers = &self.link.peers;
+            let node = self.link.node;
+            let receives_copies = peers.copy_pace().is_copying_to(node, &*peers.environment().clock);
             let acknowledgement = Acknowledgement {
                 follower: self.link.to,
                 index: last.index,
                 is_unread: self.link.is_unread.load(Ordering::Relaxed),
-                is_unreliable: peers.reliability().is_unreliable(self.link.node),
+                may_stall: receives_copies || peers.reliability().is_unreliable(node),
             };
             self.spare.on_acknowledged(acknowledgement, peers.withheld());
         }

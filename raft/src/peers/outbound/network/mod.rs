@@ -27,8 +27,10 @@ use quipu_protocol::{LogId, NodeId, ReplicaId};
 use self::appends::Appends;
 use super::link::CallError;
 use super::matched::{AppendReply, Matched};
+use crate::log_store::CopyRead;
 use crate::peers::Peers;
 use crate::peers::bounds::{FIRST_BACKOFF, MAX_BACKOFF, payload_bytes};
+use crate::peers::copy_pace::CopiedPart;
 use crate::peers::framing::StreamKind;
 use crate::peers::framing::buffers::Buffers;
 use crate::peers::framing::convert::{self, RaftSnapshot};
@@ -210,7 +212,7 @@ impl ReplicaLink {
     }
 
     /// Returns `request` once the [pace of copies](crate::peers::copy_pace) allows it. If the copy is ahead of the log's
-    /// growth, its next read also yields the disk to commits.
+    /// growth, its next read also yields the disk to commits, and is short while either node is busy.
     async fn paced(&self, request: AppendEntriesRequest<TypeConfig>) -> AppendEntriesRequest<TypeConfig> {
         let appended_bytes = || self.peers.registry().get(self.group)?.endpoint.bytes_for_learner(self.to);
         let is_committed = request.entries.first().is_some_and(|first| Some(first.log_id) <= request.leader_commit);
@@ -225,12 +227,19 @@ impl ReplicaLink {
             let must_wait = appended_bytes().is_some() && charged_bytes > 0;
             must_wait.then(|| self.is_peer_busy.load(Ordering::Relaxed))
         };
-        self.peers.copy_pace().admit(&*self.peers.environment().clock, charged_bytes, is_peer_busy).await;
+        let clock = &*self.peers.environment().clock;
+        // Entries that the log's growth pays for are free, too.
+        let entries = (request.entries.len() as u64 * charged_bytes).checked_div(bytes).unwrap_or(0);
+        self.peers.copy_pace().admit(clock, CopiedPart { bytes: charged_bytes, entries }, is_peer_busy).await;
         if charged_bytes > 0
             && let Some(last) = request.entries.last()
             && let Some(local) = self.peers.registry().get(self.group)
         {
-            local.endpoint.expect_copy_from(last.log_id.index + 1);
+            self.peers.copy_pace().record_copy(self.node, clock.monotonic());
+            let is_busy =
+                self.is_peer_busy.load(Ordering::Relaxed) || self.peers.copy_pace().is_busy(clock.monotonic());
+            let read = if is_busy { CopyRead::Short } else { CopyRead::Full };
+            local.endpoint.expect_copy_from(last.log_id.index + 1, read);
         }
         request
     }
