@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
+use std::time::Duration;
 
 use quipu_protocol::{NodeId, transport};
 use tokio::io::AsyncReadExt as _;
@@ -32,10 +33,17 @@ impl Peers {
         self.disconnected.send_replace(BTreeSet::new())
     }
 
-    /// Returns true if `node` has a stream to this node. A peer that has ended has none, and one that has fallen silent
-    /// loses its streams after some seconds.
+    /// Returns true if `node` has a stream to this node. A peer that has ended has none, but one that hangs keeps its
+    /// streams.
     pub fn is_connected(&self, node: NodeId) -> bool {
         load::has_streams(&self.served, node)
+    }
+
+    /// Returns true if `node` is connected, and has sent a message `within` this time.
+    pub fn is_active(&self, node: NodeId, within: Duration) -> bool {
+        let now = self.environment.clock.monotonic();
+        let last_message = self.disk_history.lock().last_message(node);
+        last_message.is_some_and(|at| now <= at + within) && self.is_connected(node)
     }
 
     /// Returns true if all streams of `node` have ended, and its address refuses connections.

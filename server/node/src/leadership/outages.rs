@@ -27,6 +27,9 @@ const ISOLATED_AFTER_TIMEOUTS: u32 = 2;
 /// That number while this node or a peer is unreliable. Such a node campaigns late, so that the election takes longer.
 const ISOLATED_AFTER_TIMEOUTS_BESIDE_UNRELIABLE: u32 = 5;
 
+/// Time without a message after which the silence of a peer says nothing about this node's network.
+const ACTIVE_FOR: Duration = Duration::from_secs(10);
+
 /// The state of a node at one check.
 #[derive(Clone, Copy, Default)]
 struct Observation {
@@ -34,8 +37,8 @@ struct Observation {
     elapsed: Duration,
     /// Number of messages that peers have sent so far.
     messages: u64,
-    /// Number of peers that are connected to the node.
-    connected_peers: usize,
+    /// Number of peers that are connected, and have sent a message within [`ACTIVE_FOR`].
+    active_peers: usize,
     is_any_unreliable: bool,
     is_disk_stalled: bool,
 }
@@ -44,7 +47,7 @@ struct Observation {
 #[derive(Default)]
 struct OutageDetector {
     messages: u64,
-    /// True if several peers were connected at the time of the last message. A node with a single one cannot
+    /// True if several peers were active at the time of the last message. A node with a single one cannot
     /// distinguish its own failure from that of its peer.
     had_several_peers: bool,
     /// Time for which the node has run since the last message of a peer.
@@ -56,12 +59,12 @@ struct OutageDetector {
 impl OutageDetector {
     /// Returns the outage that has ended with this observation, if there is one.
     fn observe(&mut self, observation: Observation, options: &GroupOptions) -> Option<Outage> {
-        let Observation { elapsed, messages, connected_peers, is_any_unreliable, is_disk_stalled } = observation;
+        let Observation { elapsed, messages, active_peers, is_any_unreliable, is_disk_stalled } = observation;
         // Followers begin an election after this time.
         let was_frozen = elapsed >= options.election_max + options.election_min;
         let has_new_messages = messages > self.messages;
         if has_new_messages {
-            self.had_several_peers = connected_peers > 1;
+            self.had_several_peers = active_peers > 1;
         }
         let is_silent = self.had_several_peers && !has_new_messages;
         self.messages = messages;
@@ -104,7 +107,7 @@ impl Leadership {
             let observation = Observation {
                 elapsed: now.saturating_sub(checked_at),
                 messages: reliability.messages(),
-                connected_peers: peers.others().into_iter().filter(|node| peers.is_connected(*node)).count(),
+                active_peers: peers.others().into_iter().filter(|node| peers.is_active(*node, ACTIVE_FOR)).count(),
                 is_any_unreliable: reliability.is_any_unreliable(),
                 is_disk_stalled: self.context.journal().stalled().is_some(),
             };
@@ -189,7 +192,7 @@ mod tests {
         for (elapsed_ms, messages, is_disk_stalled) in checks {
             let elapsed = Duration::from_millis(elapsed_ms);
             let observation =
-                Observation { elapsed, messages, connected_peers: 2, is_any_unreliable: false, is_disk_stalled };
+                Observation { elapsed, messages, active_peers: 2, is_any_unreliable: false, is_disk_stalled };
             found.extend(detector.observe(observation, &GroupOptions::DEFAULT));
         }
         found

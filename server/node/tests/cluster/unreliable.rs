@@ -209,13 +209,19 @@ async fn logs_wake_up_at_once_if_the_only_reliable_node_is_down() {
 
 #[tokio::test(start_paused = true)]
 async fn node_is_not_blamed_for_the_silence_of_its_last_peer() {
-    let (mut cluster, _) = with_awake_log().await;
-    cluster.kill(3);
-    cluster.environment.clock.sleep(OUTAGE).await;
-    for _ in 0..3 {
-        freeze_once(&cluster, 2).await;
+    for has_ended in [true, false] {
+        let (mut cluster, _) = with_awake_log().await;
+        if has_ended {
+            cluster.kill(3);
+        } else {
+            cluster.freeze(3);
+        }
+        cluster.environment.clock.sleep(5 * OUTAGE).await;
+        for _ in 0..3 {
+            freeze_once(&cluster, 2).await;
+        }
+        assert_eq!([1, 2].map(|node| is_unreliable(&cluster, node)), [false, true], "node 3 has ended: {has_ended}");
     }
-    assert_eq!([1, 2].map(|node| is_unreliable(&cluster, node)), [false, true]);
 }
 
 #[tokio::test(start_paused = true)]
