@@ -20,9 +20,9 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Unused time that a late copy may make up for. Timers are late by about a millisecond.
 const MAX_CREDIT: Duration = Duration::from_millis(2);
 
-/// Number of bytes that take as much CPU time to read and to send as one entry or batch takes by itself. The rates
-/// that protect appends count this much more for each of them.
-pub const BYTES_PER_ENTRY: u64 = 1 << 10;
+/// Number of bytes that the rates which protect appends add for each entry or batch. Handling one takes about as much
+/// CPU time as reading and sending this many bytes.
+pub const OVERHEAD_BYTES: u64 = 2 << 10;
 
 /// A part of a copy.
 #[derive(Clone, Copy, Debug)]
@@ -116,7 +116,7 @@ impl CopyPace {
         if !wait.is_zero() {
             return Err(wait);
         }
-        let cost_while_busy = part.bytes + part.entries * BYTES_PER_ENTRY;
+        let cost_while_busy = part.bytes + part.entries * OVERHEAD_BYTES;
         for (limit, bytes) in limits.iter_mut().zip([part.bytes, cost_while_busy]) {
             if let Some(rate) = limit.rate {
                 limit.limiter.charge(now, bytes, rate);
@@ -155,11 +155,11 @@ mod tests {
         let wait_after_entry = |always, while_busy| {
             let pace = CopyPace::default();
             pace.set_rates(always, while_busy);
-            pace.charge(SECOND, CopiedPart { bytes: BYTES_PER_ENTRY, entries: 1 }, true).unwrap();
+            pace.charge(SECOND, CopiedPart { bytes: OVERHEAD_BYTES, entries: 1 }, true).unwrap();
             pace.charge(SECOND, chunk(1), true).unwrap_err() + MAX_CREDIT
         };
-        assert_eq!(wait_after_entry(Some(BYTES_PER_ENTRY), None), SECOND);
-        assert_eq!(wait_after_entry(None, Some(BYTES_PER_ENTRY)), 2 * SECOND);
+        assert_eq!(wait_after_entry(Some(OVERHEAD_BYTES), None), SECOND);
+        assert_eq!(wait_after_entry(None, Some(OVERHEAD_BYTES)), 2 * SECOND);
     }
 
     #[test]

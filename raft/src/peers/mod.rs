@@ -58,7 +58,7 @@ use bounds::{
     MAX_UNFINISHED_BYTES,
 };
 use copy_pace::CopyPace;
-pub use copy_pace::{BYTES_PER_ENTRY, CopiedPart};
+pub use copy_pace::{CopiedPart, OVERHEAD_BYTES};
 use disk_history::{DiskHistory, LostCommits};
 use framing::readings::ReportedClocks;
 use inbound::load;

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use quipu_protocol::point;
-use quipu_raft::{BYTES_PER_ENTRY, RateLimiter};
+use quipu_raft::{OVERHEAD_BYTES, RateLimiter};
 use tokio::sync::Mutex;
 
 use super::Shared;
@@ -24,7 +24,7 @@ const IDLE_ANSWER_BYTES: u64 = 448 << 10;
 #[derive(Default)]
 pub(crate) struct BackgroundReads(Mutex<RateLimiter>);
 
-/// Waits until `bytes` of a background read may be sent, in so many `batches`. Returns the size limit of its next answer.
+/// Waits until `bytes` of a background read may be sent. They consist of this number of `batches`. Returns the size limit of its next answer.
 pub(super) async fn admit(shared: &Shared, bytes: u64, batches: u64) -> u64 {
     let clock = &shared.environment.clock;
     let rate = shared.settings.background_read_bytes_per_second;
@@ -37,7 +37,7 @@ pub(super) async fn admit(shared: &Shared, bytes: u64, batches: u64) -> u64 {
             clock.sleep(wait).await;
         }
         // The bytes are charged after the last wait, so that a read whose client has gone costs the others nothing.
-        pace.charge(clock.monotonic(), bytes + batches * BYTES_PER_ENTRY, rate);
+        pace.charge(clock.monotonic(), bytes + batches * OVERHEAD_BYTES, rate);
     }
     shared.metrics.background_bytes.add(bytes);
     if is_busy { BUSY_ANSWER_BYTES } else { IDLE_ANSWER_BYTES }

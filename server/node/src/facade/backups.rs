@@ -11,7 +11,7 @@ use crate::catalog_client;
 use crate::errors::{CatalogError, CreateLogError};
 
 /// Approximate size of the users in one entry of the catalog.
-const USERS_BYTES_PER_ENTRY: usize = 1 << 20;
+const USERS_OVERHEAD_BYTES: usize = 1 << 20;
 
 impl RaftNode {
     /// Users, revoked keys and defaults of topics, as the catalog's leader has them.
@@ -96,7 +96,7 @@ fn split_by_users(mut import: stored::ImportCluster) -> Vec<stored::ImportCluste
     let mut piece = import;
     let mut bytes = 0;
     for user in users {
-        if bytes >= USERS_BYTES_PER_ENTRY {
+        if bytes >= USERS_OVERHEAD_BYTES {
             pieces.push(std::mem::take(&mut piece));
             bytes = 0;
         }

@@ -203,7 +203,7 @@ impl Leadership {
 
     /// Returns true if another node of the log should lead rather than this one. A node that has not reported a full disk
     /// is better than one that has. Among the former, a reliable node is better than one that keeps failing. A node that
-    /// is down reports nothing, and is never better.
+    /// is not connected is never better.
     pub(crate) fn should_leave_lead_to_others(&self, key: ReplicaKey) -> bool {
         let peers = self.context.peers();
         let is_full = self.context.journal().low_space().is_some();

@@ -5,8 +5,8 @@
 //! | way to a leadership | what happens |
 //! |---|---|
 //! | it leads already | It hands over to a reliable voter that follows it. Without one, it keeps leading. |
-//! | the balancing, an operator, a leader's shutdown | No reliable leader transfers to it while there is another choice. |
-//! | a wake-up, a new log | The other replicas are asked to campaign first, and it declines. |
+//! | the balancing, a move, an operator, a leader's shutdown | No reliable leader transfers to it while there is another choice. |
+//! | a wake-up, a new log | The other replicas are asked to campaign first, and it declines unless all of them do. |
 //! | an election | It campaigns later than the others. If it wins all the same, it hands over. |
 
 use std::sync::Arc;
@@ -24,7 +24,8 @@ use super::{Leadership, MAX_ELECTIONS};
 /// its only leader ends earlier.
 const ISOLATED_AFTER_TIMEOUTS: u32 = 2;
 
-/// That number while this node or a peer is unreliable. Such a node campaigns late, so that the election takes longer.
+/// A node is isolated only after this many timeouts while any node is unreliable. An unreliable node campaigns late, so
+/// that an election may take longer.
 const ISOLATED_AFTER_TIMEOUTS_BESIDE_UNRELIABLE: u32 = 5;
 
 /// Time without a message after which the silence of a peer says nothing about this node's network.

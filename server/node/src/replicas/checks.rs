@@ -28,11 +28,11 @@ const BUSY_SHARE: usize = 16;
 /// Pause after each further wake-up, for each replica beyond that share. So few copies run at a time, and each ends
 /// soon. A hard limit instead would let a few slow copies keep all other logs waiting.
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
-/// Longest such pause.
+/// Longest pause after a wake-up.
 const MAX_BUSY_PAUSE: Duration = Duration::from_millis(250);
 
-/// Number of heartbeat intervals after which a node with a new disk knows if its logs are busy. It learns that from
-/// the heartbeats of their leaders.
+/// Number of heartbeat intervals for which a node with a new disk counts as busy. Only then have the heartbeats of
+/// its leaders shown which logs grow.
 const BEATS_TO_NOTICE_APPENDS: u32 = 7;
 
 /// Work of a sleeping replica.
@@ -112,9 +112,9 @@ impl Replicas {
         let limit = self.context.config().sleep.background_wake_ups;
         let permits = Arc::new(Semaphore::new(limit));
         let clock = self.context.clock();
-        let mut knows_load_from = clock.monotonic();
+        let mut load_is_known_from = clock.monotonic();
         if self.context.identity().boot_count <= 1 {
-            knows_load_from += self.context.config().group.heartbeat * BEATS_TO_NOTICE_APPENDS;
+            load_is_known_from += self.context.config().group.heartbeat * BEATS_TO_NOTICE_APPENDS;
         }
         // The semaphore is never closed.
         while let Ok(permit) = Arc::clone(&permits).acquire_owned().await
@@ -131,7 +131,7 @@ impl Replicas {
                     let wake_up = WakeUp {
                         was_interrupted,
                         permits_in_use: limit - permits.available_permits(),
-                        is_node_busy: now < knows_load_from || self.context.peers().copy_pace().is_busy(now),
+                        is_node_busy: now < load_is_known_from || self.context.peers().copy_pace().is_busy(now),
                     };
                     if is_woken && let Some(pause) = wake_up.pause(limit) {
                         clock.sleep(pause).await;

@@ -135,7 +135,7 @@ impl Replicas {
         !self.leadership.should_leave_lead_to_others(key) && self.campaign_if_able(&replica).await
     }
 
-    /// Like [`campaign_once`](Self::campaign_once), but without regard to other nodes.
+    /// Makes `replica` campaign once, even if another node should lead. Returns false if it cannot lead.
     async fn campaign_if_able(&self, replica: &LogReplica) -> bool {
         let key = replica.key();
         let group = replica.group();

@@ -2,8 +2,8 @@
 //!
 //! The regular garbage collection starts when a segment fills up. On a nearly full disk few appends are accepted,
 //! so that rarely happens. This module instead works in *rounds*, each of which empties and reclaims some of the
-//! oldest segments. A quiet journal fills no segments either, and makes such rounds over segments that are mostly
-//! dead.
+//! oldest segments. A quiet journal fills no segments either, and makes such rounds if its oldest segments
+//! are mostly dead together.
 //!
 //! ```text
 //!   estimate the gain ─► relocate live data of the ─► durable and marked

@@ -1,15 +1,16 @@
 //! The frames that a pass has yet to relocate: their order, and the size of their portions.
 //!
-//! A journal fills a segment for each one that a pass frees, so a pass has to keep up with any rate of appends:
+//! A pass has to free a segment in the time in which appends fill one. Two things make it fast enough:
 //!
-//! - Large frames are taken in the order of the file, so that the segment is read once, with large reads. Small frames
-//!   are taken replica by replica, so that their copies lie together.
-//! - Portions grow with the entries that are appended between two of them. So an append waits for a large portion only
-//!   on a journal whose commits are large anyway.
+//! - Large frames are taken in the order of the file, so that they share large reads. Small frames are taken replica
+//!   by replica, so that their copies lie together.
+//! - Portions grow with the entries that are appended between two of them, up to an eighth of a segment. So an append
+//!   waits for a large portion only while the pass would otherwise fall behind.
 //!
 //! An [emergency round](super::emergency) does neither. It has computed the room for its copies from the order of the
 //! index, and from portions of a fixed size.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quipu_protocol::Index;
@@ -27,6 +28,9 @@ const PERCENT_OF_APPENDED: u64 = 150;
 /// Portions grow up to the length of a segment divided by this number.
 const MAX_PORTION_FRACTION: u64 = 8;
 
+/// Length of the frames whose rows are read at once, in bytes.
+const PAGE_BYTES: u64 = 4 << 20;
+
 /// Speed at which a pass relocates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Pace {
@@ -42,7 +46,7 @@ pub(super) struct PendingFrames {
     segment: u64,
     pace: Pace,
     /// Replica and first index of each frame. A row may change during the pass, so it is read again for its portion.
-    frames: Arc<[(ReplicaKey, Index)]>,
+    frames: Arc<Vec<(ReplicaKey, Index)>>,
     /// Number of the frames that earlier portions have covered.
     taken: usize,
     last_portion_bytes: u64,
@@ -53,14 +57,35 @@ pub(super) struct PendingFrames {
 impl PendingFrames {
     /// Lists the frames of `segment` that the index names.
     pub(super) fn list(shared: &Shared, segment: Segment, pace: Pace) -> Result<Self, KvError> {
-        let mut rows = shared.live_frames(segment.id, None, u64::MAX)?.frames;
         // In a sorted segment, the order of the index is that of the file.
-        if pace == Pace::WithAppends && segment.sorting.is_none() {
-            rows.sort_by_key(|(_, row)| if row.is_small() { None } else { Some(row.place) });
+        let reorders = pace == Pace::WithAppends && segment.sorting.is_none();
+        let mut frames = Vec::new();
+        let mut large_frames = BTreeMap::new();
+        let mut at = None;
+        loop {
+            let page = shared.live_frames(segment.id, at, PAGE_BYTES)?;
+            for (key, row) in page.frames {
+                if reorders && !row.is_small() {
+                    large_frames.insert((row.place, key), row.first);
+                } else {
+                    frames.push((key, row.first));
+                }
+            }
+            at = page.next;
+            if at.is_none() {
+                break;
+            }
         }
-        let frames = rows.iter().map(|(key, row)| (*key, row.first)).collect();
+        frames.extend(large_frames.into_iter().map(|((_, key), first)| (key, first)));
         let appended_bytes = shared.lock().counters.payload_bytes;
-        Ok(Self { segment: segment.id, pace, frames, taken: 0, last_portion_bytes: 0, appended_bytes })
+        Ok(Self {
+            segment: segment.id,
+            pace,
+            frames: Arc::new(frames),
+            taken: 0,
+            last_portion_bytes: 0,
+            appended_bytes,
+        })
     }
 
     pub(super) fn is_empty(&self) -> bool {

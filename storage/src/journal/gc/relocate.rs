@@ -312,12 +312,12 @@ impl Shared {
 
     /// Tries to find room for a portion of an emergency pass. Returns true if the portion is worth another attempt.
     ///
-    /// Each pass may prepare a segment. Nothing is freed without the first pass of a round, so that one has two more
-    /// means, in this order:
+    /// Each pass may prepare a segment. Nothing is freed without the first pass of a round, so that pass also tries
+    /// these two steps:
     ///
     /// 1. It prepares a short segment. Sorted segments are short, so those that were reclaimed may have freed less than
     ///    a usual one.
-    /// 2. It takes the room that it was to leave to other writes.
+    /// 2. It takes the room that is kept for other writes.
     fn make_room(self: &Arc<Self>, pass: &Pass, needed_bytes: u64) -> bool {
         if !pass.is_emergency || needed_bytes > self.config.segment_bytes || !self.lock().is_writing() {
             return false;

@@ -51,7 +51,7 @@ const SMALL_FRAME_BYTES: u32 = 16 * 1024;
 /// Length of the region of a sweep, in bytes.
 const REGION_BYTES: u64 = 64 * 1024 * 1024;
 
-/// That length for an internal read, which a commit may have to wait for.
+/// Length of the region that an internal read sweeps, in bytes. It is short, because a commit may depend on the read.
 const INTERNAL_REGION_BYTES: u64 = 8 * 1024 * 1024;
 
 /// Maximum size of the frames that a sweep reads for one reader, in bytes. Kafka's consumers ask for this much.
@@ -69,7 +69,7 @@ const MIN_AVAILABLE_BYTES: u64 = MAX_FRAME_CACHE_BYTES / 8;
 /// Number of index rows that are read at once for a neighbour.
 const NEIGHBOUR_ROWS: usize = 64;
 
-/// A reader is behind if its next frame lies in the segment of a sweep, or in one of so many before it. That covers the
+/// Largest difference between the numbers of a sweep's segment and that of a reader which is behind. It covers the
 /// previous segment and its sorted copy.
 const MAX_SEGMENTS_BEHIND: u64 = 2;
 
@@ -98,7 +98,7 @@ struct Wanted {
 /// The readers of other replicas that a sweep may serve.
 #[derive(Default)]
 struct OtherReaders {
-    /// Each has the place of its next frame.
+    /// The neighbours, each with the place of its next frame.
     neighbours: Vec<(Reader, Position)>,
     behind: Vec<Reader>,
 }

@@ -54,7 +54,7 @@ pub(super) struct Contents {
 }
 
 impl Contents {
-    /// Adds the entries of a replica of `log`. `expires` tells which logs purge their entries soon.
+    /// Adds the entries of a replica of `log`. `expires` is true for logs that purge their entries soon.
     pub(super) fn add(&mut self, log: LogId, share: &Share, expires: &dyn Fn(LogId) -> bool) {
         if share.entries.is_empty() {
             return;

@@ -151,7 +151,7 @@ impl Shared {
             Stage::Switching(sorted) => Ok(Stage::Switching(sorted)),
             Stage::Replaced { source, barrier } => Ok(self.reclaim_replaced(source, barrier)),
         };
-        // A step that fails has noticed new segments, too.
+        // The schedule may have grown even if the step has failed.
         let unsorted_segments = self.background().sorter.schedule.len() as u64;
         self.lock().counters.unsorted_segments = unsorted_segments;
         let next = match next {
