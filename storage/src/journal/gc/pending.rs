@@ -124,3 +124,26 @@ impl PendingFrames {
         keeps_up.min(max_bytes).max(config.rewrite_bytes)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    fn portion_after(pace: Pace, last_portion_bytes: u64, newly_appended_bytes: u64) -> u64 {
+        let pending =
+            PendingFrames { segment: 1, pace, frames: Arc::default(), taken: 0, last_portion_bytes, appended_bytes: 0 };
+        pending.next_portion_bytes(newly_appended_bytes, &JournalConfig::DEFAULT)
+    }
+
+    #[test]
+    fn portions_follow_the_appends_within_their_bounds() {
+        let usual = JournalConfig::DEFAULT.rewrite_bytes;
+        assert_eq!(portion_after(Pace::WithAppends, 8 * MIB, 0), usual);
+        assert_eq!(portion_after(Pace::WithAppends, 8 * MIB, 4 * MIB), 6 * MIB);
+        assert_eq!(portion_after(Pace::WithAppends, MIB, 100 * MIB), 2 * MIB, "a portion at most doubles");
+        assert_eq!(portion_after(Pace::WithAppends, 32 * MIB, 100 * MIB), 32 * MIB);
+        assert_eq!(portion_after(Pace::Fixed, 8 * MIB, 100 * MIB), usual);
+    }
+}

@@ -232,7 +232,7 @@ fn append_faster_than_portions(memory: &Memory, journal: &TestJournal) -> (usize
 }
 
 #[test]
-fn relocation_keeps_up_with_appends_and_reads_large_entries_together() {
+fn relocation_beside_fast_appends_reads_large_entries_together() {
     let memory = Memory::new(11);
     let config = JournalConfig { rewrite_bytes: 32 * 1024, ..tiny(8 << 20) };
     let (journal, _) = memory.open(config);
