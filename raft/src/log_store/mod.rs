@@ -376,7 +376,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     /// Reads entries that a leader sends to its followers.
     ///
     /// The first read for a follower is short, because the copies of many logs to a new node begin at the same moment,
-    /// and each is [paced](crate::peers::copy_pace) only after its read.
+    /// and each is paced only after its read.
     ///
     /// Returns no entries instead of an error in two cases:
     ///

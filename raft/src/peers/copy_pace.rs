@@ -22,7 +22,7 @@ const MAX_CREDIT: Duration = Duration::from_millis(2);
 
 /// Number of bytes that the rates which protect appends add for each entry or batch. Handling one takes about as much
 /// CPU time as reading and sending this many bytes.
-pub const OVERHEAD_BYTES: u64 = 2 << 10;
+pub const OVERHEAD_BYTES: u64 = 1 << 10;
 
 /// A part of a copy.
 #[derive(Clone, Copy, Debug)]

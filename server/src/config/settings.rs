@@ -195,7 +195,7 @@ settings! {
         max_connections = "server.max_connections", Count, 4_096, 8 => 1_000_000,
             "Maximum number of open connections. Further ones are closed at once.";
         background_read_bytes_per_second = "server.background_read_bytes_per_second", Bytes, 32 * MIB, MIB => 1024 * GIB,
-            "Amount of data per second that the node sends to all resync sessions and downloads of checkpoints together, while it replicates appends. Each batch counts as 2 KiB more than its size. An idle node has no limit.";
+            "Amount of data per second that the node sends to all resync sessions and downloads of checkpoints together, while it replicates appends. Each batch counts as 1 KiB more than its size. An idle node has no limit.";
         read_buffer_bytes = "server.read_buffer_bytes", Bytes, 256 * MIB, MIB => 1024 * GIB,
             "Memory for the unsent answers to all readers. While more than half is used, readers that have received nothing for 1 s may keep a quarter: the connections of further ones are closed.";
         metrics_logs = "server.metrics_logs", Count, 100, 0 => 10_000,
