@@ -1,7 +1,8 @@
 //! Drives the journal's sorting, which brings the small entries of each log together.
 //!
 //! The journal takes one short step for each request. The pause after a step is a multiple of the time that the step
-//! took. So the sorting has a bounded share of the disk and of one core, however fast or busy these are.
+//! took. So the sorting has a bounded share of the disk and of one core, however fast or busy these are. Beside appends,
+//! that share starts small and grows with the number of segments that wait, so that it is no larger than it must be.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,14 +19,12 @@ const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause while the sorting waits for a commit or for reads.
 const WAIT_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Ratio of a pause to the step before it while appends arrive. The sorting then works for a tenth of the time.
-const PAUSE_BESIDE_APPENDS: u32 = 9;
+/// Ratio of a pause to the step before it while appends arrive and no other segment is due. The sorting then works for
+/// 3 % of the time.
+const PAUSE_BESIDE_APPENDS: u32 = 32;
 
-/// That ratio while the journal is quiet, or the sorting is behind. It then works for half of the time.
+/// That ratio while the journal is quiet, and its lower bound. The sorting then works for half of the time.
 const SHORT_PAUSE: u32 = 1;
-
-/// Number of due segments from which the sorting is behind.
-const SEGMENTS_BEHIND: usize = 8;
 
 /// Longest pause after a step. A step may seem long only because it has waited for other background work.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
@@ -66,8 +65,9 @@ fn pause_after(progress: SortProgress, took: Duration, has_appends: bool) -> Dur
     let ratio = match progress {
         SortProgress::Idle => return IDLE_INTERVAL,
         SortProgress::Waiting => return WAIT_INTERVAL,
-        SortProgress::Advanced { due_segments } if has_appends && due_segments < SEGMENTS_BEHIND => {
-            PAUSE_BESIDE_APPENDS
+        SortProgress::Advanced { due_segments } if has_appends => {
+            let unfinished_segments = u32::try_from(due_segments + 1).unwrap_or(u32::MAX);
+            (PAUSE_BESIDE_APPENDS / unfinished_segments).max(SHORT_PAUSE)
         }
         SortProgress::Advanced { .. } => SHORT_PAUSE,
     };
@@ -86,12 +86,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sorting_takes_a_tenth_of_the_time_beside_appends_unless_it_is_behind() {
+    fn share_of_the_sorting_beside_appends_grows_with_its_backlog() {
         let took = Duration::from_millis(10);
         let advanced = |due_segments| SortProgress::Advanced { due_segments };
-        assert_eq!(pause_after(advanced(1), took, true), took * 9);
+        let pauses = [0, 1, 7, 1_000].map(|due_segments| pause_after(advanced(due_segments), took, true));
+        assert_eq!(pauses, [took * 32, took * 16, took * 4, took]);
         assert_eq!(pause_after(advanced(1), took, false), took);
-        assert_eq!(pause_after(advanced(SEGMENTS_BEHIND), took, true), took);
         assert_eq!(pause_after(advanced(1), Duration::from_secs(30), true), MAX_PAUSE);
     }
 
