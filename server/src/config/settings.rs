@@ -181,7 +181,7 @@ settings! {
         low_space_bytes = "storage.low_space_bytes", Bytes, JOURNAL.low_space_bytes, 0 => 1024 * GIB,
             "Free disk space to reserve, in addition to one journal file. While there is less, the node hands over its leaderships, and logs that need it for a majority reject appends. Reads, trims and deletions continue. Checkpoints need a quarter more, and a second journal file.";
         scrub_bytes_per_second = "storage.scrub_bytes_per_second", Bytes, NodeConfig::SCRUB_BYTES_PER_SECOND, 0 => 16 * GIB,
-            "Amount of stored data to read per second in search of damage; 0 disables the search.";
+            "Amount of stored data to read per second in search of damage; 0 disables the search. Each read counts as at least 16 KiB.";
         scrub_interval_ms = "storage.scrub_interval_ms", Milliseconds, ms(NodeConfig::SCRUB_INTERVAL), 1_000 => 31_536_000_000_u64,
             "Minimum time between the starts of two searches through all stored data.";
         replaces_lost_disk = "storage.replaces_lost_disk", Switch, 0, 0 => 1,

@@ -9,10 +9,11 @@ use tokio::sync::oneshot;
 
 use crate::config::{MIN_SCRUB_INTERVAL, NodeConfig};
 
-/// Approximate number of reads per second.
-const PORTIONS_PER_SECOND: u64 = 4;
-/// Largest size of one read in bytes, at any rate.
+/// Approximate number of portions per second. They are many and short, because an append may have to wait for one.
+const PORTIONS_PER_SECOND: u64 = 16;
+/// Largest size of one portion in bytes, at any rate.
 const MAX_PORTION_BYTES: u64 = 4 << 20;
+
 /// Reads all sealed segments again and again, at the configured rate.
 pub(crate) fn run(
     journal: Journal,
@@ -42,7 +43,7 @@ async fn scrub_once(journal: &Journal, clock: &dyn Clock, rate: u64) {
     loop {
         let (done, scrubbed) = oneshot::channel();
         journal.scrub(from, portion, Box::new(move |scrubbed| drop(done.send(scrubbed))));
-        let Scrubbed { bytes, next, .. } = match scrubbed.await {
+        let Scrubbed { counted_bytes, next, .. } = match scrubbed.await {
             Ok(Ok(scrubbed)) => scrubbed,
             Ok(Err(error)) => {
                 tracing::warn!(%error, "a scrub was interrupted");
@@ -53,6 +54,6 @@ async fn scrub_once(journal: &Journal, clock: &dyn Clock, rate: u64) {
         };
         let Some(next) = next else { return };
         from = Some(next);
-        limiter.pace(clock, bytes, rate).await;
+        limiter.pace(clock, counted_bytes, rate).await;
     }
 }

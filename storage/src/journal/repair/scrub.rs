@@ -2,6 +2,9 @@
 //!
 //! Reads live entries and the newest snapshots. Dead data is not needed, and a running
 //! journal has votes, purge points and other hard state in memory.
+//!
+//! Each frame is a read of its own. So a small frame counts as a large one, and a rate in bytes also limits the number
+//! of reads, which the appends need on a slow disk.
 
 use std::sync::Arc;
 
@@ -9,6 +12,7 @@ use quipu_protocol::{Index, point};
 
 use crate::disk::AlignedBuffer;
 use crate::journal::Shared;
+use crate::journal::config::LARGE_FRAME_BYTES;
 use crate::journal::entry::ReplicaKey;
 use crate::journal::error::ReadError;
 use crate::journal::index::{self, SnapshotRef};
@@ -30,10 +34,19 @@ pub struct ScrubPosition {
 pub struct Scrubbed {
     /// Bytes read.
     pub bytes: u64,
+    /// Bytes that count for a rate: those that were read, but at least 16 KiB for each read.
+    pub counted_bytes: u64,
     /// Number of corrupt frames.
     pub corrupt_frames: u64,
     /// Position to continue at; `None` when all sealed segments were read.
     pub next: Option<ScrubPosition>,
+}
+
+impl Scrubbed {
+    fn count_read(&mut self, length: u32) {
+        self.bytes += u64::from(length);
+        self.counted_bytes += u64::from(length).max(LARGE_FRAME_BYTES);
+    }
 }
 
 /// Called once with the result.
@@ -51,22 +64,27 @@ impl Shared {
         let Some((segment, at, next)) = self.to_scrub(from)? else { return Ok(scrubbed) };
         if at.is_none() {
             for (key, snapshot) in self.snapshots_in(segment.id) {
-                scrubbed.bytes += u64::from(snapshot.length);
+                scrubbed.count_read(snapshot.length);
                 self.record_result(key, self.snapshot(key, &snapshot).map(drop), &mut scrubbed)?;
             }
         }
         let portion = self.live_frames(segment.id, at, max_bytes)?;
         let mut buffer = AlignedBuffer::new();
+        let mut next_frame = portion.next;
         for (key, frame) in portion.frames {
+            if scrubbed.counted_bytes >= max_bytes {
+                next_frame = Some((key, frame.first));
+                break;
+            }
             let is_live =
                 self.lock().replicas.get(&key).is_some_and(|replica| replica.liveness(&frame) == Liveness::Live);
             if is_live {
-                scrubbed.bytes += u64::from(frame.length);
+                scrubbed.count_read(frame.length);
                 let read = self.read_frame(segment, key, &frame, frame.first, &mut buffer);
                 self.record_result(key, read.map(drop), &mut scrubbed)?;
             }
         }
-        scrubbed.next = match portion.next {
+        scrubbed.next = match next_frame {
             Some(at) => Some(ScrubPosition { segment: segment.id, at: Some(at) }),
             None => next.map(|segment| ScrubPosition { segment, at: None }),
         };

@@ -7,6 +7,7 @@ use std::time::Duration;
 use quipu_protocol::Index;
 
 use super::rig::{Memory, TestJournal, entries, entry, key, tiny};
+use crate::journal::config::LARGE_FRAME_BYTES;
 use crate::journal::{Entry, ReadError, index, segment};
 
 /// A round has a commit of 4 KiB for each log, so the frames of one log are too far apart to share a read.
@@ -208,6 +209,17 @@ fn unreadable_sector_of_one_log_does_not_fail_the_readers_of_others() {
 }
 
 #[test]
+fn scrub_counts_each_small_frame_as_a_large_one() {
+    let memory = Memory::new(1);
+    let journal = interleaved(&memory);
+    let (send, receive) = channel();
+    journal.0.scrub(None, 3 * LARGE_FRAME_BYTES, Box::new(move |scrubbed| send.send(scrubbed).unwrap()));
+    let portion = receive.recv().unwrap().unwrap();
+    assert_eq!(portion.counted_bytes, 3 * LARGE_FRAME_BYTES, "{portion:?}");
+    assert!(portion.bytes < LARGE_FRAME_BYTES && portion.next.is_some(), "{portion:?}");
+}
+
+#[test]
 fn scrub_finds_damage_of_a_cached_frame() {
     let memory = Memory::new(1);
     let journal = interleaved(&memory);
@@ -215,7 +227,7 @@ fn scrub_finds_damage_of_a_cached_frame() {
     let (path, byte) = payload_of(&memory, 2, 3);
     memory.disk.flip_bit(&path, byte, 0);
     let (send, receive) = channel();
-    journal.0.scrub(None, 1 << 20, Box::new(move |scrubbed| send.send(scrubbed).unwrap()));
+    journal.0.scrub(None, u64::MAX, Box::new(move |scrubbed| send.send(scrubbed).unwrap()));
     receive.recv().unwrap().unwrap();
     assert!(journal.0.damage(key(2)).is_some());
 }
