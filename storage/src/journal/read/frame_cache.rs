@@ -7,7 +7,7 @@
 //! ```
 //!
 //! An unread frame is never evicted for another one. Otherwise two groups of readers could evict each other's frames,
-//! and repeat their sweeps without end. A frame that was read stays for further readers of the same records.
+//! and repeat their sweeps without end. A small frame that was read stays for further readers of the same records.
 //!
 //! # Invariants
 //! - `unread_bytes <= bytes <= limit`.

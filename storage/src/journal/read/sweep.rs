@@ -191,6 +191,10 @@ impl Shared {
                     checked => checked?,
                 };
             reading.take_frame(frame, entries);
+            // A large frame was kept only for this reader. Its memory is reused at once, which saves page faults.
+            if !is_small(frame) && reading.next >= frame.end() {
+                self.sweeps.cache.lock().remove(key, frame.first);
+            }
             count += 1;
         }
         Ok(count)

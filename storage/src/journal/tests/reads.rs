@@ -188,4 +188,5 @@ fn large_frame_is_read_once_for_a_reader_of_small_answers() {
         assert_eq!(journal.read(key(1), first, 100, 10_000).unwrap(), entries(1, first..first + 10, 1_000));
     }
     assert_eq!(memory.disk.reads() - reads_before, 1);
+    assert_eq!(journal.0.footprint().frame_cache_bytes, 0);
 }
