@@ -35,7 +35,7 @@ pub use next_copied::CopyRead;
 pub(crate) use next_copied::NextCopied;
 
 /// Size limit of a short read for a follower, in bytes. Reading and sending that much takes about as long as an append.
-const SHORT_READ_BYTES: u64 = 128 << 10;
+const SHORT_READ_BYTES: u64 = 64 << 10;
 
 /// Delay before a read is retried if the journal could not locate its entries.
 const INDEX_RETRY: Duration = Duration::from_millis(100);

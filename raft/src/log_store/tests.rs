@@ -93,7 +93,7 @@ async fn reads_for_a_follower_are_short_at_first_and_beside_appends() {
     let (mut store, _) = cold_store(ENTRIES - 1).await;
     let large = |index| quipu_storage::journal::Entry {
         id: EntryId { term: Term::new(1), index: Index::new(index) },
-        payload: stored::Entry { payload: Some(Payload::Command(vec![0; 60_000].into())) }.encode_to_vec().into(),
+        payload: stored::Entry { payload: Some(Payload::Command(vec![0; 30_000].into())) }.encode_to_vec().into(),
     };
     let end = ENTRIES + 50;
     done(|done| store.journal().append(KEY, (ENTRIES..end).map(large).collect(), done)).await.unwrap();

@@ -16,11 +16,11 @@ use crate::journal::error::ReadError;
 use crate::journal::index::FrameRef;
 use crate::journal::manifest::Segment;
 
-/// Maximum size of one read, in bytes, unless a single frame is larger.
-const READ_BYTES: u64 = 1 << 20;
+/// Maximum size of one read, in bytes, unless a single frame is larger. An append may have to wait for this read.
+const READ_BYTES: u64 = 256 << 10;
 
 /// Maximum gap between two frames, in bytes, that is read too instead of starting another read.
-const GAP_BYTES: u64 = 256 << 10;
+const GAP_BYTES: u64 = 128 << 10;
 
 /// Maximum length of a narrow gap, as a multiple of the frame behind it.
 const NARROW_GAP_PER_FRAME: u64 = 16;

@@ -15,7 +15,7 @@ use crate::journal::manifest::{DIRECTORY, Segment, Sorting};
 use crate::journal::segment;
 
 /// Size from which the waiting frames are written as a commit, in bytes. An append may have to wait for this write.
-const COMMIT_BYTES: u64 = 1 << 20;
+const COMMIT_BYTES: u64 = 256 << 10;
 
 /// The file of a sorted segment that is being written. It is closed when this is dropped.
 pub(super) struct SortedWriter {
