@@ -35,7 +35,7 @@ use crate::journal::error::{DamagedPart, ReadError};
 use crate::journal::frame::{self, Frame};
 use crate::journal::index::{self, FrameRef, LiveBytes, StateBytes};
 use crate::journal::manifest::{Manifest, Segment};
-use crate::journal::read::portion::{Gaps, Portion, PortionFrame, UnreadableFrame};
+use crate::journal::read::portion::{Portion, PortionFrame, Purpose, UnreadableFrame};
 use crate::journal::segment::path;
 use crate::journal::sort::Sorter;
 use crate::journal::write::space::Need;
@@ -449,7 +449,7 @@ impl Shared {
                 live_rows.push((key, row));
             }
         }
-        let mut portion = Portion::new(live_rows, Gaps::Narrow);
+        let mut portion = Portion::new(live_rows, Purpose::Relocation);
         while !portion.is_read() {
             let Err(UnreadableFrame { key, row, error }) = portion.read_more(self, pass.segment) else { continue };
             match self.unreadable(pass, key, Some(&row), &error) {

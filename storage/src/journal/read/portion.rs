@@ -16,30 +16,43 @@ use crate::journal::error::ReadError;
 use crate::journal::index::FrameRef;
 use crate::journal::manifest::Segment;
 
-/// Maximum size of one read, in bytes, unless a single frame is larger. An append may have to wait for this read.
-const READ_BYTES: u64 = 256 << 10;
+/// Maximum size of a read for the sorting, in bytes. It is small, because an append may have to wait for this read.
+const SORTING_READ_BYTES: u64 = 256 << 10;
 
-/// Maximum gap between two frames, in bytes, that is read too instead of starting another read.
-const GAP_BYTES: u64 = 128 << 10;
+/// Maximum size of a read for a relocation, in bytes. It is large, because relocations must keep up with the appends.
+const RELOCATION_READ_BYTES: u64 = 1 << 20;
 
-/// Maximum length of a narrow gap, as a multiple of the frame behind it.
-const NARROW_GAP_PER_FRAME: u64 = 16;
+/// Maximum gap that the sorting reads too, in bytes. It reads a segment nearly whole, in a few large portions.
+const SORTING_GAP_BYTES: u64 = 128 << 10;
 
-/// The gaps between its frames that a portion reads too.
+/// Maximum gap that a relocation reads too, in bytes.
+const RELOCATION_GAP_BYTES: u64 = 256 << 10;
+
+/// Maximum gap that a relocation reads too, as a multiple of the frame behind it. Its many small portions would otherwise
+/// each read the whole segment.
+const RELOCATION_GAP_PER_FRAME: u64 = 16;
+
+/// The work that copies a portion. It decides the size of the reads.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(in crate::journal) enum Gaps {
-    /// All up to [`GAP_BYTES`]. The segment is read nearly whole, so this suits a few large portions.
-    Wide,
-    /// Only those that are not much longer than their frames. Many small portions would otherwise each read the whole
-    /// segment.
-    Narrow,
+pub(in crate::journal) enum Purpose {
+    Sorting,
+    Relocation,
 }
 
-impl Gaps {
-    fn max_bytes_before(self, row: &FrameRef) -> u64 {
+impl Purpose {
+    /// Maximum size of one read, in bytes, unless a single frame is larger.
+    const fn max_read_bytes(self) -> u64 {
         match self {
-            Self::Wide => GAP_BYTES,
-            Self::Narrow => GAP_BYTES.min(NARROW_GAP_PER_FRAME * u64::from(row.length)),
+            Self::Sorting => SORTING_READ_BYTES,
+            Self::Relocation => RELOCATION_READ_BYTES,
+        }
+    }
+
+    /// Maximum gap before `row`, in bytes, that is read too instead of starting another read.
+    fn max_gap_before(self, row: &FrameRef) -> u64 {
+        match self {
+            Self::Sorting => SORTING_GAP_BYTES,
+            Self::Relocation => RELOCATION_GAP_BYTES.min(RELOCATION_GAP_PER_FRAME * u64::from(row.length)),
         }
     }
 }
@@ -64,17 +77,17 @@ pub(in crate::journal) struct Portion {
     frames: VecDeque<PortionFrame>,
     /// Positions in `frames` of those that are not read yet, in the order of the file.
     unread: VecDeque<usize>,
-    gaps: Gaps,
+    purpose: Purpose,
     buffer: AlignedBuffer,
 }
 
 impl Portion {
     /// A portion of the frames with these rows, in this order.
-    pub(in crate::journal) fn new(rows: Vec<(ReplicaKey, FrameRef)>, gaps: Gaps) -> Self {
+    pub(in crate::journal) fn new(rows: Vec<(ReplicaKey, FrameRef)>, purpose: Purpose) -> Self {
         let mut unread = Vec::from_iter(0..rows.len());
         unread.sort_unstable_by_key(|ordinal| rows[*ordinal].1.place.byte);
         let frames = rows.into_iter().map(|(key, row)| PortionFrame { key, row, entries: Vec::new() }).collect();
-        Self { frames, unread: unread.into(), gaps, buffer: AlignedBuffer::new() }
+        Self { frames, unread: unread.into(), purpose, buffer: AlignedBuffer::new() }
     }
 
     pub(in crate::journal) fn is_read(&self) -> bool {
@@ -121,8 +134,8 @@ impl Portion {
         let mut count = 0;
         for row in rows {
             let row_end = row.place.byte.saturating_add(row.length.into());
-            let is_near = row.place.byte <= end.saturating_add(self.gaps.max_bytes_before(row));
-            let fits = row_end - start <= READ_BYTES;
+            let is_near = row.place.byte <= end.saturating_add(self.purpose.max_gap_before(row));
+            let fits = row_end - start <= self.purpose.max_read_bytes();
             if count > 0 && !(is_near && fits) {
                 break;
             }

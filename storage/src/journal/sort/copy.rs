@@ -20,7 +20,7 @@ use crate::journal::error::ReadError;
 use crate::journal::frame::Frame;
 use crate::journal::index::{self, FrameRef, Share};
 use crate::journal::manifest::{Segment, Sorting};
-use crate::journal::read::portion::{Gaps, Portion, UnreadableFrame};
+use crate::journal::read::portion::{Portion, Purpose, UnreadableFrame};
 use crate::journal::write::state::Liveness;
 use crate::kv::KvError;
 
@@ -187,7 +187,7 @@ impl Copying {
         }
         self.copied_bytes += bytes;
         shared.lock().sorting_bytes = bytes;
-        Ok(Phase::Portion { portion: Portion::new(rows, Gaps::Wide), next: found.next })
+        Ok(Phase::Portion { portion: Portion::new(rows, Purpose::Sorting), next: found.next })
     }
 
     /// Returns whether a live frame belongs into the sorted segment.
