@@ -70,14 +70,15 @@ impl Journal {
         remembered: u64,
     ) -> Result<(Self, ReplayReport), OpenError> {
         let (mut manifest, unused) = manifest_of(disk.as_ref(), &owner)?;
+        // The last process may have been killed between its rename of the manifest and the sync. The replay adds the
+        // listed segments to the index, so no power cut may bring an older manifest back from here on.
+        disk.sync_directory(DIRECTORY).map_err(|source| OpenError::disk("sync", DIRECTORY, source))?;
         let listed = manifest.clone();
         let recovered = replay::run(&disk, kv.as_ref(), &owner, &mut manifest)?;
         let found = recovered.report.last_commit;
         if found < remembered {
             return Err(OpenError::Older { found, remembered });
         }
-        // The last process may have been killed between its rename of the manifest and the sync.
-        disk.sync_directory(DIRECTORY).map_err(|source| OpenError::disk("sync", DIRECTORY, source))?;
         // The journal can be opened: only from here on may its files change.
         for path in unused.into_iter().map(segment::path) {
             disk.remove(&path).map_err(|source| OpenError::disk("remove", &path, source))?;

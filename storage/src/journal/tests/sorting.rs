@@ -17,7 +17,7 @@ use crate::journal::manifest::{Manifest, Segment};
 use crate::journal::read::update_locations;
 use crate::journal::segment::path;
 use crate::journal::{ExpiresSoon, JournalConfig, MAX_EXPIRY_WAIT, ReadError, SortProgress, Urgency, index};
-use crate::kv::KvOperation;
+use crate::kv::{Kv as _, KvOperation};
 
 const SEGMENT_BYTES: u64 = 256 * 1024;
 
@@ -425,6 +425,37 @@ fn switch_survives_a_failure_of_the_store() {
         story.sort();
         assert!(story.lists(2) && !story.lists(1));
         story.always_holds(&written);
+    }
+}
+
+/// A killed process may leave a manifest whose name is not synced. The next start must not index a sorted segment that
+/// only this manifest lists: a power cut would bring the older manifest back, and leave rows without a segment.
+#[test]
+fn kill_during_the_switch_and_power_cut_during_the_start_lose_nothing() {
+    for changes_until_kill in 1..=12 {
+        let mut story = Story::new();
+        // An index whose last segment is unlisted would be rebuilt. So another full segment follows the sorted one.
+        story.append_by_turns(33);
+        story.begin_copy();
+        let written = Model::of(&story.journal);
+        story.memory.disk.cut_power_at(changes_until_kill);
+        story.sort();
+        let killed = story.memory.kill(0);
+        for changes_until_cut in 1..=4 {
+            for seed in 0..4 {
+                let starting = Memory { disk: Arc::new(killed.disk.copy(seed)), kv: Arc::default() };
+                starting.disk.cut_power_at(changes_until_cut);
+                drop(TestJournal::open(starting.disk.clone(), starting.kv.clone(), story.config));
+                // The store may make its rows durable at any time.
+                starting.kv.flush().unwrap();
+                let (journal, _) = starting.restore(seed).open(story.config);
+                assert_eq!(
+                    Model::of(&journal),
+                    written,
+                    "changes {changes_until_kill} and {changes_until_cut}, seed {seed}"
+                );
+            }
+        }
     }
 }
 
