@@ -283,7 +283,7 @@ impl Journal {
 
     /// Reads about `max_bytes` of live data in sealed segments, from the position where
     /// an earlier call ended. Small frames [count for more](Scrubbed::counted_bytes).
-    /// Records corrupt frames as damage of their replicas.
+    /// Each call advances, however small `max_bytes` is. Records corrupt frames as damage of their replicas.
     pub fn scrub(&self, from: Option<ScrubPosition>, max_bytes: u64, done: ScrubDone) {
         self.shared.scrub(from, max_bytes, done);
     }

@@ -37,7 +37,7 @@ pub(crate) fn run(
 
 /// Reads all sealed segments once.
 async fn scrub_once(journal: &Journal, clock: &dyn Clock, rate: u64) {
-    let portion = (rate / PORTIONS_PER_SECOND).clamp(1, MAX_PORTION_BYTES);
+    let portion = (rate / PORTIONS_PER_SECOND).min(MAX_PORTION_BYTES);
     let mut from = None;
     let mut limiter = RateLimiter::default();
     loop {

@@ -55,6 +55,8 @@ pub type ScrubDone = Box<dyn FnOnce(Result<Scrubbed, ReadError>) + Send>;
 impl Shared {
     /// See [`Journal::scrub`](crate::journal::Journal::scrub).
     pub(in crate::journal) fn scrub(self: &Arc<Self>, from: Option<ScrubPosition>, max_bytes: u64, done: ScrubDone) {
+        // A portion ends once it has reached its size, so one byte makes it read at least one frame.
+        let max_bytes = max_bytes.max(1);
         let scrub = move |shared: &Arc<Self>| shared.scrub_portion(from, max_bytes);
         self.queue_read(ReadClass::Background, scrub, |_, scrubbed| done(scrubbed));
     }

@@ -220,6 +220,16 @@ fn scrub_counts_each_small_frame_as_a_large_one() {
 }
 
 #[test]
+fn scrub_with_the_smallest_limit_reads_one_frame() {
+    let memory = Memory::new(1);
+    let journal = interleaved(&memory);
+    let (send, receive) = channel();
+    journal.0.scrub(None, 0, Box::new(move |scrubbed| send.send(scrubbed).unwrap()));
+    let portion = receive.recv().unwrap().unwrap();
+    assert_eq!(portion.counted_bytes, LARGE_FRAME_BYTES, "{portion:?}");
+}
+
+#[test]
 fn scrub_finds_damage_of_a_cached_frame() {
     let memory = Memory::new(1);
     let journal = interleaved(&memory);
