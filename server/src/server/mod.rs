@@ -351,7 +351,7 @@ impl Server {
         Box::pin(async move { MetricsSnapshot::of(&shared, &health, None).await })
     }
 
-    /// Raft node below the services, for tests.
+    /// Raft node below the services.
     pub fn node(&self) -> &RaftNode {
         &self.shared.node
     }

@@ -153,3 +153,32 @@ async fn sleeps_and_stays_so(cluster: &Cluster, nodes: &[Node], logs: usize) {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heap_gets_huge_pages_only_while_many_logs_are_awake() {
+    let allows_huge_pages = |process: &str| {
+        let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
+        status.contains("THP_enabled:\t1")
+    };
+    if !allows_huge_pages("self") {
+        return quipu_tests::not_tested("this system has no transparent huge pages");
+    }
+    let cluster = Cluster::of(1).setting("raft.sleep_after_ms", 0).start().await;
+    let process = cluster.node(1).pid().expect("it runs").to_string();
+    let awaits = async |expected: bool| {
+        eventually("the node has chosen its pages", async || {
+            if allows_huge_pages(&process) == expected { Ok(()) } else { Err(format!("expected {expected}")) }
+        })
+        .await;
+    };
+    assert!(!allows_huge_pages(&process), "an idle node has huge pages");
+
+    let logs = create_logs(&cluster, 130).await;
+    append_to_each(cluster.client(), &logs, 16).await;
+    awaits(true).await;
+
+    for log in &logs[..10] {
+        cluster.client().delete_log(log).await.expect("it exists");
+    }
+    awaits(false).await;
+}

@@ -90,6 +90,11 @@ impl RaftNode {
         self.parts.table.lock().sleeping().len()
     }
 
+    /// Number of replicas here that do not sleep, apart from that of the catalog.
+    pub fn awake_count(&self) -> usize {
+        self.parts.table.lock().active().len()
+    }
+
     /// True if a replica of a log runs here, or is being started or stopped.
     pub fn has_awake_logs(&self) -> bool {
         self.parts.table.lock().active().values().any(|here| here.state.log().is_some() || here.state.is_changing())

@@ -1,5 +1,6 @@
 //! `quipu serve`: runs one node.
 
+mod huge_pages;
 mod own_certificates;
 
 use std::process::ExitCode;
@@ -19,6 +20,7 @@ use quipu_server::telemetry::LogFilter;
 use quipu_server::{Server, system, telemetry};
 use sd_notify::NotifyState;
 
+use self::huge_pages::HugePages;
 use super::config::ConfigArguments;
 use super::core_dumps;
 
@@ -114,6 +116,7 @@ async fn serve(
     log_filter: LogFilter,
     site: Site,
 ) -> Result<(), Box<dyn std::error::Error>> {
+    let huge_pages = HugePages::suspend();
     let mut config = draft.clone().validate()?;
     let Some(directory) = config.data_directory().map(ToOwned::to_owned) else {
         return Err(ConfigError::Missing { key: "data_dir", flag: "--data-dir" }.into());
@@ -180,6 +183,7 @@ async fn serve(
             None
         }
         () = renewing => None,
+        () = huge_pages.follow(|| server.node().awake_count(), &*environment.clock) => None,
         () = report_readiness(&server, &environment) => None,
     };
     notify_systemd(&[NotifyState::Stopping, NotifyState::Status("stopping")]);

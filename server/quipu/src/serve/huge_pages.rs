@@ -1,0 +1,72 @@
+//! Allows the heap transparent huge pages only while many replicas are awake.
+//!
+//! Each awake replica has its own tasks and buffers. With hundreds of them, huge pages save so many misses of the TLB
+//! that a node is about a sixth faster. With few, they gain nothing, and cost memory and tail latency: the first use of
+//! a huge page stops a core while it is cleared, for several milliseconds on a virtual machine whose host has to supply
+//! the memory first. A reader of history makes the heap grow, and would delay the appends of other logs in this way.
+//!
+//! The choice applies to memory that is first used afterwards. Existing pages keep their size.
+
+use std::io;
+use std::time::Duration;
+
+use quipu_protocol::environment::Clock;
+
+/// Number of awake replicas from which new memory gets huge pages.
+const MANY_REPLICAS: usize = 128;
+
+/// Interval at which the awake replicas are counted.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The control over the huge pages of this process.
+pub(super) struct HugePages {
+    /// False if the system has no huge pages, or the operator has disabled them for this process.
+    are_available: bool,
+}
+
+impl HugePages {
+    /// Disables huge pages, until [`follow`](Self::follow) finds a use for them.
+    pub(super) fn suspend() -> Self {
+        let are_available = is_disabled().is_ok_and(|is_disabled| !is_disabled) && set_disabled(true).is_ok();
+        Self { are_available }
+    }
+
+    /// Allows huge pages while there are many `awake_replicas`. Never returns.
+    pub(super) async fn follow(self, awake_replicas: impl Fn() -> usize, clock: &dyn Clock) {
+        if !self.are_available {
+            return std::future::pending().await;
+        }
+        let mut are_allowed = false;
+        loop {
+            let are_useful = awake_replicas() >= MANY_REPLICAS;
+            if are_useful != are_allowed {
+                are_allowed = are_useful;
+                if let Err(error) = set_disabled(!are_allowed) {
+                    tracing::warn!(%error, "cannot change the use of huge pages");
+                }
+            }
+            clock.sleep(CHECK_INTERVAL).await;
+        }
+    }
+}
+
+#[cfg(target_os = "linux")]
+fn is_disabled() -> io::Result<bool> {
+    Ok(rustix::thread::transparent_huge_pages_are_disabled()?)
+}
+
+/// Applies to all threads of the process.
+#[cfg(target_os = "linux")]
+fn set_disabled(is_disabled: bool) -> io::Result<()> {
+    Ok(rustix::thread::disable_transparent_huge_pages(is_disabled)?)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn is_disabled() -> io::Result<bool> {
+    Ok(true)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn set_disabled(_is_disabled: bool) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
+}
