@@ -93,6 +93,10 @@ quipu_protocol::with_log_settings!(log_types);
 impl LogConfig {
     /// The value of [`min_dirty_ratio`](field@Self::min_dirty_ratio) that stands for 1.
     pub const WHOLE_RATIO: u64 = v1::LogConfig::WHOLE_RATIO;
+    /// The [`retention_ms`](field@Self::retention_ms) of a new [audit log](crate::LogName::audit): 90 days.
+    pub const AUDIT_RETENTION_MS: u64 = v1::LogConfig::AUDIT_RETENTION_MS;
+    /// The lowest [`retention_ms`](field@Self::retention_ms) of the audit log: 1 day.
+    pub const MIN_AUDIT_RETENTION_MS: u64 = v1::LogConfig::MIN_AUDIT_RETENTION_MS;
 
     /// Returns true if the log keeps only the newest record of each key.
     pub const fn is_compacted(&self) -> bool {

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use quipu_protocol::NodeId;
+use quipu_protocol::{BadSetting, NodeId, placement_policy, v1};
 
 use crate::options::setters;
+use crate::wire::FromMessage;
 
 /// A node, and its share of the replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -94,6 +95,26 @@ setters!(PlacementPolicy {
     copy_rate: impl Into<Option<u64>>,
     busy_copy_rate: impl Into<Option<u64>>,
 });
+
+impl PlacementPolicy {
+    /// Returns the policy of a new cluster. All its fields are set.
+    pub fn of_new_cluster() -> Self {
+        Self::of(placement_policy::DEFAULT)
+    }
+
+    /// Checks the values that are set, as a cluster would.
+    ///
+    /// # Errors
+    /// Names the first value that is too low.
+    pub fn check(&self) -> Result<(), BadSetting> {
+        placement_policy::check(self.on_wire())
+    }
+
+    pub(crate) const fn on_wire(self) -> v1::PlacementPolicy {
+        let Self { restore_after_ms, balance_after_ms, copy_rate, busy_copy_rate } = self;
+        v1::PlacementPolicy { restore_after_ms, balance_after_ms, copy_rate, busy_copy_rate }
+    }
+}
 
 /// The steps that would balance a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

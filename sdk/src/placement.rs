@@ -142,8 +142,7 @@ impl Placement {
 
     /// Changes the fields of the policy that are set in `change`.
     pub async fn change_policy(&self, change: PlacementPolicy) -> Result<bool, PlacementError> {
-        let PlacementPolicy { restore_after_ms, balance_after_ms, copy_rate, busy_copy_rate } = change;
-        let request = v1::PlacementPolicy { restore_after_ms, balance_after_ms, copy_rate, busy_copy_rate };
+        let request = change.on_wire();
         let call = |channel| async move { PlacementClient::new(channel).change_policy(request).await };
         Ok(self.cluster.call(Target::Any, call).await.map_err(PlacementError::of)?.value.changed)
     }

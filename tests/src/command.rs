@@ -1,10 +1,14 @@
 //! Runs of the `quipu` command, with everything that a script can observe.
 
 use std::ffi::OsStr;
+use std::fs::File;
+use std::io::Write as _;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use rustix::fs::{Mode, OFlags};
+use rustix::pty::{self, OpenptFlags};
 use tokio::io::AsyncWriteExt;
 
 use crate::binary::{scratch, variables_of_quipu};
@@ -15,6 +19,8 @@ pub struct Command {
     line: String,
     command: tokio::process::Command,
     input: Vec<u8>,
+    /// The user's side of the terminal that is standard input, if there is one. It stays open while the command runs.
+    terminal: Option<File>,
     timeout: Duration,
 }
 
@@ -41,7 +47,7 @@ impl Command {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
         let words = command.as_std().get_args().map(|word| word.to_string_lossy().into_owned());
         let line = std::iter::once(name.to_owned()).chain(words).collect::<Vec<_>>().join(" ");
-        Self { line, command, input: Vec::new(), timeout: TIMEOUT }
+        Self { line, command, input: Vec::new(), terminal: None, timeout: TIMEOUT }
     }
 
     /// Sets an environment variable.
@@ -58,6 +64,20 @@ impl Command {
         self
     }
 
+    /// Makes standard input a terminal, on which a user types `text`.
+    #[must_use]
+    pub fn typing(mut self, text: &str) -> Self {
+        let keyboard = pty::openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("a pseudo-terminal");
+        pty::grantpt(&keyboard).expect("it is new");
+        pty::unlockpt(&keyboard).expect("it is new");
+        let path = pty::ptsname(&keyboard, Vec::new()).expect("it has a device");
+        let device = rustix::fs::open(&path, OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC, Mode::empty());
+        self.command.stdin(device.expect("its device can be opened"));
+        let keyboard = self.terminal.insert(File::from(keyboard));
+        keyboard.write_all(text.as_bytes()).expect("a terminal buffers a line");
+        self
+    }
+
     /// Sets the time that [`Self::run`] waits for its end. Default: [`TIMEOUT`].
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Self {
@@ -71,8 +91,9 @@ impl Command {
     /// If it does not end within its [timeout](Self::timeout).
     pub async fn run(mut self) -> Finished {
         let mut child = self.command.spawn().unwrap_or_else(|error| panic!("{}: {error}", self.line));
-        let mut stdin = child.stdin.take().expect("a pipe");
+        let pipe = child.stdin.take();
         let feed = async move {
+            let Some(mut stdin) = pipe else { return };
             // A command that refuses its arguments never reads its input.
             let _ = stdin.write_all(&self.input).await;
         };

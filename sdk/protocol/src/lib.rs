@@ -25,6 +25,7 @@ mod names;
 mod node_address;
 mod offset;
 mod outcomes;
+pub mod placement_policy;
 mod read_response;
 pub mod refusals;
 mod sessions;

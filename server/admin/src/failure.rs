@@ -20,6 +20,8 @@ pub mod code {
     pub const OUTCOME_UNKNOWN: u8 = 3;
     /// No response came in time. Nothing was changed.
     pub const UNAVAILABLE: u8 = 4;
+    /// A comparison has found a difference. Nothing was changed.
+    pub const DIFFERS: u8 = 5;
 }
 
 /// Reason why a command ended early, with the message for its user.
@@ -33,6 +35,8 @@ pub enum Failure {
     OutcomeUnknown(String),
     /// No response came in time. Nothing was changed.
     Unavailable(String),
+    /// A comparison has found a difference. Nothing was changed.
+    Differs(String),
     /// The reader of standard output has ended, as `head` does. This is not an error.
     OutputClosed,
 }
@@ -46,6 +50,7 @@ impl Failure {
             Self::Usage(_) => code::USAGE,
             Self::OutcomeUnknown(_) => code::OUTCOME_UNKNOWN,
             Self::Unavailable(_) => code::UNAVAILABLE,
+            Self::Differs(_) => code::DIFFERS,
         }
     }
 
@@ -56,7 +61,8 @@ impl Failure {
             Self::Refused(message)
             | Self::Usage(message)
             | Self::OutcomeUnknown(message)
-            | Self::Unavailable(message) => Some(message),
+            | Self::Unavailable(message)
+            | Self::Differs(message) => Some(message),
         }
     }
 
@@ -68,6 +74,7 @@ impl Failure {
             Self::Usage(message) => Self::Usage(with_context(message)),
             Self::OutcomeUnknown(message) => Self::OutcomeUnknown(with_context(message)),
             Self::Unavailable(message) => Self::Unavailable(with_context(message)),
+            Self::Differs(message) => Self::Differs(with_context(message)),
             Self::OutputClosed => Self::OutputClosed,
         }
     }

@@ -28,6 +28,7 @@ mod backup;
 pub mod bench;
 pub mod certs;
 mod checkpoint;
+mod confirmation;
 pub mod connection;
 mod cursor;
 mod decode;
@@ -186,7 +187,7 @@ impl ClientCommand {
             Command::Status(arguments) => status::run(&arguments, &client()?, environment).await,
             Command::Doctor(arguments) => arguments.run(connection, environment).await,
             Command::Apply(arguments) => arguments.run(&client()?).await,
-            Command::Export(_) => apply::export(&client()?).await,
+            Command::Export(arguments) => arguments.run(&client()?).await,
             Command::Replay(arguments) => arguments.run(connection, environment).await,
             Command::User(command) => command.run(&client()?).await,
             Command::Access(command) => command.run(&client()?).await,

@@ -9,7 +9,7 @@ use quipu_sdk::units::{self, UnitError};
 use quipu_sdk::{ByteCount, Client, PlacementPolicy};
 use serde_json::json;
 
-const OFF: &str = "off";
+pub(crate) const OFF: &str = "off";
 
 /// Show or change when the cluster moves replicas by itself, and how fast it copies them.
 ///
@@ -74,7 +74,7 @@ pub(crate) async fn run(arguments: &PolicyArguments, client: &Client) -> Result<
 
 /// Reason why a text is not a value of a rule.
 #[derive(Debug, thiserror::Error)]
-enum InvalidValue {
+pub(crate) enum InvalidValue {
     #[error("{0}, or {OFF}")]
     Unit(#[from] UnitError),
     #[error("expected at least {0}, or {OFF}")]
@@ -93,7 +93,7 @@ fn parse_delay(text: &str) -> Result<u64, InvalidValue> {
 }
 
 /// Parses bytes per second. `off` becomes 0, which means no limit.
-fn parse_rate(text: &str) -> Result<u64, InvalidValue> {
+pub(crate) fn parse_rate(text: &str) -> Result<u64, InvalidValue> {
     if text == OFF {
         return Ok(0);
     }

@@ -60,6 +60,7 @@ Exit codes:
   2  wrong usage
   3  outcome unknown: a change may or may not have been made
   4  no response in time: nothing was changed
+  5  the cluster differs from the files of quipu apply --dry-run
 
 Try it:
   quipu demo                                     kills nodes of a real cluster, and checks every record

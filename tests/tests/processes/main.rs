@@ -6,6 +6,7 @@
 
 mod administration;
 mod appending;
+mod apply;
 mod archive;
 mod balance;
 mod benchmarks;

@@ -1,8 +1,8 @@
-//! `quipu doctor`, `apply`, `export` and `replay`.
+//! `quipu doctor` and `quipu replay`.
 
 use std::time::Duration;
 
-use quipu_tests::{Cluster, Secured, eventually};
+use quipu_tests::{Cluster, eventually};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn doctor_recognizes_a_frozen_node_whose_port_takes_no_more_connections() {
@@ -30,33 +30,6 @@ async fn doctor_prints_one_line_for_a_healthy_cluster_with_a_backup() {
         if report.code() == Some(0) { Ok(report) } else { Err(report.to_string()) }
     });
     report.await.prints("all is well: 3 nodes, 1 log\n");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn apply_of_an_export_changes_nothing_and_losses_need_a_flag() {
-    let cluster = Secured::start(3).await;
-    cluster.quipu(["log", "create", "wal", "--writers", "exclusive", "--retention-ms", "7777777"]).succeeds().await;
-    cluster.quipu(["topic", "create", "a.b", "--partitions", "2", "--cleanup-policy", "compact"]).succeeds().await;
-    cluster.user_with_secret("ann", "read,append", "a.b/*").await;
-    let export = async || cluster.quipu(["export"]).succeeds().await.text().to_owned();
-    let (file, path) = (export().await, cluster.path("cluster.toml"));
-    let write = |text: &str| std::fs::write(&path, text).expect("a file");
-    write(&file);
-    cluster.quipu(["apply", &path]).succeeds().await.prints("made 0 changes\n");
-
-    write(&file.replace("7777777", "5555555"));
-    cluster.quipu(["apply", &path]).run().await.exits_with(1).mentions("--shorten");
-    cluster.quipu(["apply", &path, "--shorten", "--dry-run"]).succeeds().await.shows("5555555");
-    write("[logs.other]\n");
-    cluster.quipu(["apply", &path]).succeeds().await;
-    cluster.quipu(["log", "delete", "other", "--yes"]).succeeds().await;
-    assert_eq!(export().await, file);
-
-    cluster.quipu(["apply", &path, "--delete"]).succeeds().await;
-    cluster.quipu(["log", "describe", "wal"]).is_refused().await;
-    write(&file);
-    cluster.quipu(["apply", &path, "--delete"]).succeeds().await;
-    assert_eq!(export().await, file);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -266,6 +266,10 @@ impl LogConfig {
     /// Default of `compaction_wait_ms`: 7 days. A log with less than 4 MiB of new records may wait this long for key
     /// compaction, which would gain little space there.
     pub const COMPACTION_WAIT_MS: u64 = 7 * 24 * 60 * 60 * 1000;
+    /// `retention_ms` of a new audit log: 90 days. Its size is unlimited, so that a flood cannot displace older records.
+    pub const AUDIT_RETENTION_MS: u64 = 90 * 24 * 60 * 60 * 1000;
+    /// Lowest `retention_ms` of the audit log: 1 day.
+    pub const MIN_AUDIT_RETENTION_MS: u64 = 24 * 60 * 60 * 1000;
     /// The number that stands for a ratio of 1. Ratios are stored in millionths.
     pub const WHOLE_RATIO: u64 = 1_000_000;
     /// Default of `min_dirty_ratio`.

@@ -1,6 +1,6 @@
 //! `quipu log delete`: deletes a log and all its records.
 
-use std::io::{BufRead as _, IsTerminal as _, Write as _};
+use std::io::{IsTerminal as _, Write as _};
 
 use clap::Args;
 use quipu_admin::failure::Failure;
@@ -8,6 +8,7 @@ use quipu_output::{self as output, counted};
 use quipu_sdk::{Client, LogId, LogRef};
 
 use super::json;
+use crate::confirmation;
 use crate::log_argument::{self, LogArgument};
 
 /// Delete a log and all its records, on every node.
@@ -62,14 +63,5 @@ async fn confirm(name: &LogArgument, client: &Client) -> Result<LogId, Failure> 
 /// Asks on the terminal for the confirmation of an action that cannot be undone. `verb` names the action, and
 /// `contents` the data that it would lose. Fails unless the user types `name`.
 pub(crate) fn ask(name: &str, contents: &str, verb: &str) -> Result<(), Failure> {
-    let mut screen = std::io::stderr().lock();
-    write!(screen, "{name} has {contents}. This cannot be undone. Type its name to {verb} it: ")?;
-    screen.flush()?;
-    drop(screen);
-    let mut typed = String::new();
-    std::io::stdin().lock().read_line(&mut typed).map_err(|error| Failure::system("read the answer", &error))?;
-    if typed.trim() != name {
-        return Err(Failure::Refused("nothing was deleted".to_owned()));
-    }
-    Ok(())
+    confirmation::expect(&format!("{name} has {contents}. This cannot be undone. Type its name to {verb} it"), name)
 }

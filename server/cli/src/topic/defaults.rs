@@ -1,7 +1,7 @@
 //! `quipu topic defaults`: shows and changes the cluster's defaults for topics.
 
 use std::collections::BTreeMap;
-use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
+use std::io::Write as _;
 
 use clap::Args;
 use quipu_admin::escape::escaped;
@@ -9,6 +9,8 @@ use quipu_admin::failure::Failure;
 use quipu_output::{self as output, Table, counted};
 use quipu_sdk::{ChangedTopicDefaults, Client, TopicDefault};
 use serde_json::{Value, json};
+
+use crate::confirmation;
 
 /// Maximum number of topics that a message names.
 const MAX_NAMED_TOPICS: usize = 20;
@@ -82,13 +84,7 @@ fn kafka_text(defaults: &[TopicDefault], name: &str, text: &str) -> String {
 /// Asks on the terminal before a change that deletes records.
 fn confirm(preview: &ChangedTopicDefaults) -> Result<(), Failure> {
     let warning = format!("this shortens the retention of {}, and deletes their older records", shortened(preview));
-    if !io::stdin().is_terminal() {
-        return Err(Failure::Usage(format!("{warning}: confirm it with --yes")));
-    }
-    write!(io::stderr(), "{warning}. This cannot be undone. Type \"shorten\" to continue: ")?;
-    let mut typed = String::new();
-    io::stdin().lock().read_line(&mut typed).map_err(|error| Failure::system("read the answer", &error))?;
-    if typed.trim() == "shorten" { Ok(()) } else { Err(Failure::Refused("nothing was changed".to_owned())) }
+    confirmation::require(&warning, "shorten")
 }
 
 /// Returns the number of the topics that keep fewer records, and the first of their names.

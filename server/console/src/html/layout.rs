@@ -124,7 +124,9 @@ impl Frame<'_> {
                 (StatusCode::GATEWAY_TIMEOUT, "The change may or may not have been made", None)
             }
             Failure::Usage(_) => (StatusCode::BAD_REQUEST, "Invalid input", None),
-            Failure::Refused(_) | Failure::OutputClosed => (StatusCode::FORBIDDEN, "Refused", None),
+            Failure::Refused(_) | Failure::Differs(_) | Failure::OutputClosed => {
+                (StatusCode::FORBIDDEN, "Refused", None)
+            }
         };
         let body = html! {
             (complaint(failure.message()))

@@ -38,10 +38,6 @@ const MAX_RECORD_WAIT: Duration = Duration::from_secs(3);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Time after which waiting records are written to the disk.
 const SPOOL_AFTER: Duration = Duration::from_millis(500);
-/// Retention of a new audit log. Its size is unlimited, so that a flood cannot displace older records.
-const RETENTION_MS: u64 = 90 * 24 * 3_600_000;
-/// Minimum retention that an administrator can set.
-const MIN_RETENTION_MS: u64 = 24 * 3_600_000;
 
 /// The records of this node that are not appended yet.
 pub(crate) struct Audit {
@@ -226,8 +222,11 @@ async fn append(node: &RaftNode, producer: &Producer, records: &[Bytes]) -> Resu
     let append = || producer.append_settled(records.iter().map(|record| producer.record(record.clone())).collect());
     let mut appended = append().await;
     if matches!(appended, Err(AppendError::UnknownLog { .. })) {
-        let config =
-            LogConfig { retention_ms: Some(RETENTION_MS), max_batch_bytes: Some(4 << 20), ..LogConfig::default() };
+        let config = LogConfig {
+            retention_ms: Some(LogConfig::AUDIT_RETENTION_MS),
+            max_batch_bytes: Some(4 << 20),
+            ..LogConfig::default()
+        };
         node.create_log(&LogName::audit(), config).await?;
         appended = append().await;
     }
@@ -238,7 +237,7 @@ async fn append(node: &RaftNode, producer: &Producer, records: &[Bytes]) -> Resu
 /// Checks a change of the audit log's configuration. Only its retention time may change, and must stay at least a day.
 /// Any other change could delete recent records, or block new ones.
 pub(crate) fn check_alteration(change: LogAlteration) -> Result<(), v1::Error> {
-    let keeps_a_day = change.retention_ms.flatten().is_none_or(|ms| ms >= MIN_RETENTION_MS);
+    let keeps_a_day = change.retention_ms.flatten().is_none_or(|ms| ms >= LogConfig::MIN_AUDIT_RETENTION_MS);
     let only_retention = LogAlteration { retention_ms: change.retention_ms, ..LogAlteration::default() };
     if keeps_a_day && change == only_retention {
         return Ok(());

@@ -3,14 +3,10 @@
 use std::time::Duration;
 
 use quipu_protocol::v1::PlacementPolicy;
-use quipu_protocol::{ApiError, LogId};
+use quipu_protocol::{ApiError, LogId, placement_policy};
 
 use crate::catalog::Catalog;
 use crate::catalog::changes::Affected;
-
-const MIN_DELAY_MS: u64 = 1_000;
-/// Lowest limit of a copy rate, in bytes per second.
-pub(super) const MIN_RATE: u64 = 100_000;
 
 /// The checked form of a [`PlacementPolicy`]. A field that is `None` is switched off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,33 +23,32 @@ pub struct Policy {
 
 impl Default for Policy {
     fn default() -> Self {
-        Self {
-            restore_after: Some(Duration::from_secs(30 * 60)),
-            balance_after: Some(Duration::from_secs(5 * 60)),
-            copy_rate: None,
-            busy_copy_rate: Some(16_000_000),
-        }
+        Self::of(placement_policy::DEFAULT)
     }
 }
 
 impl Policy {
-    /// Returns this policy with the fields that are set in `change`. A value of 0 switches its rule off.
+    /// Converts a valid `policy`. A value of 0 switches its rule off.
+    fn of(policy: PlacementPolicy) -> Self {
+        let unless_off = |value: Option<u64>| value.filter(|value| *value > 0);
+        Self {
+            restore_after: unless_off(policy.restore_after_ms).map(Duration::from_millis),
+            balance_after: unless_off(policy.balance_after_ms).map(Duration::from_millis),
+            copy_rate: unless_off(policy.copy_rate),
+            busy_copy_rate: unless_off(policy.busy_copy_rate),
+        }
+    }
+
+    /// Returns this policy with the fields that are set in `change`.
     pub(super) fn with(self, change: PlacementPolicy) -> Result<Self, ApiError> {
+        placement_policy::check(change)?;
         let old = PlacementPolicy::from(self);
-        let checked = |field, value: Option<u64>, minimum| match value.filter(|value| *value > 0) {
-            Some(value) if value < minimum => Err(ApiError::invalid_argument(
-                field,
-                format!("{field} is {value}: expected at least {minimum}, or switch it off"),
-            )),
-            value => Ok(value),
-        };
-        let delay = |field, value| checked(field, value, MIN_DELAY_MS).map(|ms| ms.map(Duration::from_millis));
-        Ok(Self {
-            restore_after: delay("restore_after_ms", change.restore_after_ms.or(old.restore_after_ms))?,
-            balance_after: delay("balance_after_ms", change.balance_after_ms.or(old.balance_after_ms))?,
-            copy_rate: checked("copy_rate", change.copy_rate.or(old.copy_rate), MIN_RATE)?,
-            busy_copy_rate: checked("busy_copy_rate", change.busy_copy_rate.or(old.busy_copy_rate), MIN_RATE)?,
-        })
+        Ok(Self::of(PlacementPolicy {
+            restore_after_ms: change.restore_after_ms.or(old.restore_after_ms),
+            balance_after_ms: change.balance_after_ms.or(old.balance_after_ms),
+            copy_rate: change.copy_rate.or(old.copy_rate),
+            busy_copy_rate: change.busy_copy_rate.or(old.busy_copy_rate),
+        }))
     }
 }
 

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use quipu_formats::stored::ChangeTopicDefaults;
 use quipu_protocol::kafka_settings::{self, COPY_THROTTLES, Properties};
+use quipu_protocol::placement_policy::MIN_RATE;
 use quipu_protocol::{ApiError, LogConfig, TopicName, v1};
 
-use super::policy::MIN_RATE;
 use super::{Catalog, Topic};
 use crate::Retention;
 use crate::catalog::changes::Affected;
