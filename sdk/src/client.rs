@@ -15,10 +15,10 @@ use crate::requests::{Offsets, decode, offset_at, offsets, status};
 use crate::wire::FromMessage;
 use crate::{
     AlterLogError, AlteredLog, Barrier, ClientConfig, ClusterStatus, ConfigError, Consistency, CreateLogError,
-    CreatedLog, Cursor, CursorDescription, CursorError, DeleteLogError, GroupDescription, GroupError, GroupSummary,
-    LocalOffsets, LogAlteration, LogConfig, LogDescription, LogError, LogFilterChange, LogRef, LogSummary, Logs,
-    OffsetAt, Position, Positions, Producer, ProducerConfig, ReadError, ReadFrom, Reader, ReaderConfig, ReaderGroup,
-    RequestError, Staleness, cursors, groups,
+    CreatedLog, Cursor, CursorDescription, CursorError, DeleteLogError, Founding, GroupDescription, GroupError,
+    GroupSummary, LocalOffsets, LogAlteration, LogConfig, LogDescription, LogError, LogFilterChange, LogRef,
+    LogSummary, Logs, OffsetAt, PlacementError, Position, Positions, Producer, ProducerConfig, ReadError, ReadFrom,
+    Reader, ReaderConfig, ReaderGroup, RequestError, Staleness, cursors, groups,
 };
 
 /// Client of a cluster, which it reaches through any of the nodes. Cheap to clone. Clones share
@@ -158,6 +158,25 @@ impl Client {
     /// user. A request that timed out, or whose future was dropped, counts until the next answer.
     pub fn silence(&self) -> Option<Silence> {
         self.cluster.describe_silence()
+    }
+
+    /// Permits a node without a cluster to create one. The permit lasts only a few seconds, so repeat the call while the
+    /// result is [`Founding::Waiting`]. With TLS, only the built-in administrator may call it.
+    ///
+    /// For nodes that are configured with an address to join, `nodes` is the number of founders: they are the nodes 1 to
+    /// that number. For nodes with a list of peers, it is `None`.
+    ///
+    /// Call it once in the life of a cluster. At a later time, when all its nodes had started with empty data directories
+    /// by mistake, it would create a second cluster.
+    pub async fn create_cluster(&self, nodes: Option<u32>) -> Result<Founding, PlacementError> {
+        let request = v1::CreateClusterRequest { nodes: nodes.unwrap_or(0) };
+        let call = |channel| async move { OperatorClient::new(channel).create_cluster(request).await };
+        let answer = self.cluster.call(Target::Any, call).await.map_err(PlacementError::of)?.value;
+        Ok(match answer.cluster_id {
+            0 => Founding::Waiting(answer.waits_for),
+            cluster if answer.existed => Founding::Existed(ClusterId::new(cluster)),
+            cluster => Founding::Created(ClusterId::new(cluster)),
+        })
     }
 
     /// Returns the log filter of `node`, after changing it if `filter` is given: a level (`debug`)

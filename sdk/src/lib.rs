@@ -133,11 +133,11 @@ pub use moves::{
     Move, NodeBalance, NodeLoad, NodePhase, NodePlacement, PlacementPolicy, RebalanceGoal, RebalancePlan, RebalanceStep,
 };
 pub use nodes::{
-    ClusterStatus, Detour, DiskAccount, GroupProblem, GroupProblems, JournalCounters, LogFilterChange, LowSpace,
-    NodeSecurity, NodeState, NodeStatus, Probation, ServiceCounters,
+    ClusterStatus, Detour, DiskAccount, Founding, GroupProblem, GroupProblems, JournalCounters, LogFilterChange,
+    LowSpace, NodeSecurity, NodeState, NodeStatus, Probation, ServiceCounters, WaitingNode,
 };
 pub use partitioner::partition_for_key;
-pub use placement::{Placement, PlacementDescription};
+pub use placement::{DiskLoss, Placement, PlacementDescription, StopCheck};
 pub use producer::{Append, Delivery, Producer, TopicProducer};
 pub use quotas::Quotas;
 pub use reader::{ReadRecord, Reader};

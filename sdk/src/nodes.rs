@@ -32,6 +32,33 @@ pub struct ClusterStatus {
     pub moves: Vec<Move>,
     /// Groups that would have no majority after the loss of one zone.
     pub zone_risks: GroupProblems,
+    /// Nodes with an empty data directory that cannot join without an operator, sorted by id.
+    pub waiting_nodes: Vec<WaitingNode>,
+}
+
+/// A node with an empty data directory that asks to join, and is refused until an operator acts.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct WaitingNode {
+    /// Its id.
+    pub id: NodeId,
+    /// Its address, `host:port`.
+    pub address: String,
+    /// True if it was removed, and needs [`Placement::resume`](crate::Placement::resume). Otherwise it needs its former
+    /// data directory, or [`Placement::confirm_disk_loss`](crate::Placement::confirm_disk_loss).
+    pub was_removed: bool,
+}
+
+/// The result of one [request to create a cluster](crate::Client::create_cluster).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Founding {
+    /// The node has got this cluster during the request.
+    Created(ClusterId),
+    /// The node had this cluster before the request.
+    Existed(ClusterId),
+    /// The node has no cluster yet, for this reason.
+    Waiting(String),
 }
 
 /// Status of a node.

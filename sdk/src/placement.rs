@@ -39,6 +39,32 @@ pub struct PlacementDescription {
     pub nodes_of_log: Vec<NodeId>,
     /// Rules by which the cluster moves replicas without a command. All fields are set.
     pub policy: PlacementPolicy,
+    /// Nodes that were removed, and have not returned.
+    pub removed_nodes: Vec<NodeId>,
+}
+
+/// The effects of [stopping some nodes](Placement::may_stop) now.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StopCheck {
+    /// Groups that would have no majority. The nodes may stop if there is none.
+    pub without_majority: GroupProblems,
+    /// Groups that would have no majority either, but are meant to have only one or two replicas. No wait would help
+    /// them.
+    pub interrupted: GroupProblems,
+}
+
+/// A node that waits with an empty data directory, and the price of [giving up](Placement::confirm_disk_loss) its former
+/// one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DiskLoss {
+    /// The node.
+    pub node: NodeId,
+    /// Logs that are lost with the former directory.
+    pub lost: GroupProblems,
+    /// Random number of the empty directory.
+    disk: u64,
 }
 
 impl Client {
@@ -67,7 +93,8 @@ impl Placement {
         let request = || v1::DescribePlacementRequest { log: log.map(ToString::to_string).unwrap_or_default() };
         let call = |channel| async { PlacementClient::new(channel).describe_placement(request()).await };
         let answer = self.cluster.call(Target::Any, call).await.map_err(PlacementError::of_query)?;
-        let v1::DescribePlacementResponse { nodes, moves, blocked, log_id, nodes_of_log, policy } = answer.value;
+        let v1::DescribePlacementResponse { nodes, moves, blocked, log_id, nodes_of_log, policy, removed_nodes } =
+            answer.value;
         Ok(PlacementDescription {
             nodes: FromMessage::of(nodes),
             moves: FromMessage::of(moves),
@@ -75,6 +102,7 @@ impl Placement {
             log_id: log.map(|_| LogId::new(log_id)),
             nodes_of_log: FromMessage::of(nodes_of_log),
             policy: PlacementPolicy::of(policy.unwrap_or_default()),
+            removed_nodes: FromMessage::of(removed_nodes),
         })
     }
 
@@ -90,18 +118,38 @@ impl Placement {
     }
 
     /// Ends the drain or the removal of `node`, so that it gets replicas again. Moves that have begun are
-    /// finished.
+    /// finished. A node that has been removed may return once it has emptied its data directory.
     pub async fn resume(&self, node: NodeId) -> Result<bool, PlacementError> {
         self.change_node(node, v1::NodePhase::Active, None).await
     }
 
-    /// Returns the groups that would have no majority if `nodes` were stopped now. They may be stopped if the
-    /// count is 0.
-    pub async fn may_stop(&self, nodes: &[NodeId]) -> Result<GroupProblems, PlacementError> {
+    /// Describes what would be lost if `node`, which [waits](crate::WaitingNode) with an empty data directory, gave up
+    /// its former one. Changes nothing.
+    pub async fn describe_disk_loss(&self, node: NodeId) -> Result<DiskLoss, PlacementError> {
+        let request = v1::ConfirmDiskLossRequest { node: node.get(), disk: 0 };
+        let call = |channel| async move { PlacementClient::new(channel).confirm_disk_loss(request).await };
+        let answer = self.cluster.call(Target::Any, call).await.map_err(PlacementError::of_query)?.value;
+        Ok(DiskLoss { node, lost: GroupProblems::of(answer.lost.unwrap_or_default()), disk: answer.disk })
+    }
+
+    /// Lets the node of `loss` join with its empty data directory. The former one is refused from then on, and the
+    /// logs that depend on it are lost for good.
+    pub async fn confirm_disk_loss(&self, loss: &DiskLoss) -> Result<(), PlacementError> {
+        let request = v1::ConfirmDiskLossRequest { node: loss.node.get(), disk: loss.disk };
+        let call = |channel| async move { PlacementClient::new(channel).confirm_disk_loss(request).await };
+        self.cluster.call(Target::Any, call).await.map_err(PlacementError::of)?;
+        Ok(())
+    }
+
+    /// Returns the groups that would have no majority if `nodes` were stopped now.
+    pub async fn may_stop(&self, nodes: &[NodeId]) -> Result<StopCheck, PlacementError> {
         let request = || v1::MayStopRequest { nodes: nodes.iter().map(|node| node.get()).collect() };
         let call = |channel| async { PlacementClient::new(channel).may_stop(request()).await };
         let answer = self.cluster.call(Target::Any, call).await.map_err(PlacementError::of_query)?;
-        Ok(GroupProblems::of(answer.value.without_majority.unwrap_or_default()))
+        Ok(StopCheck {
+            without_majority: GroupProblems::of(answer.value.without_majority.unwrap_or_default()),
+            interrupted: GroupProblems::of(answer.value.interrupted.unwrap_or_default()),
+        })
     }
 
     /// Moves the replica of `log` on `from` to the node `to`. The old one is removed after the new one votes.

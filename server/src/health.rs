@@ -1,13 +1,17 @@
-//! Health of the node, for `/readyz`, `grpc.health.v1`, the metrics and systemd.
+//! Health of the node, for the probes, `grpc.health.v1`, the metrics and systemd.
 //!
 //! A node *serves* while it takes part in its cluster. It is *ready* if, in addition, another node could be stopped
 //! without harm, and the replicated states of the program that embeds it can serve.
+//!
+//! A node is *for clients* if it serves, reaches a majority, and has been ready once since its start. It stays so if its
+//! disk fills or a replica falls behind, because those can happen to all nodes at once, and only a client can help then.
 //!
 //! In `grpc.health.v1`, each named service reports whether the node serves. The empty name, which stands for the whole
 //! node, reports whether it is ready.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use quipu_formats::peer::peers_server::PeersServer;
 use quipu_node::RaftNode;
@@ -49,6 +53,8 @@ pub(crate) struct Health {
     serving: watch::Sender<bool>,
     /// The readiness that the service reports. Locked during each change of it.
     reported_ready: Arc<Mutex<bool>>,
+    /// True once the node has been reported as ready.
+    has_been_ready: Arc<AtomicBool>,
 }
 
 impl Health {
@@ -61,7 +67,8 @@ impl Health {
         let (reporter, service) = tonic_health::server::health_reporter();
         // A new reporter has the whole node as serving.
         let reported_ready = Arc::new(Mutex::new(true));
-        let health = Self { node, security, states, reporter, serving: watch::Sender::new(false), reported_ready };
+        let serving = watch::Sender::new(false);
+        let health = Self { node, security, states, reporter, serving, reported_ready, has_been_ready: Arc::default() };
         health.set_not_serving().await;
         (health, service)
     }
@@ -104,8 +111,21 @@ impl Health {
         self.is_serving() && self.can_stand_in()
     }
 
-    /// Reason for which the node is not ready, in one or more lines; `None` if it is ready.
-    pub(crate) fn why_not_ready(&self) -> Option<String> {
+    /// Reason for which no clients should be sent to the node; `None` if they should.
+    pub(crate) fn why_not_for_clients(&self) -> Option<String> {
+        if let Some(why) = self.why_not_working() {
+            return Some(why);
+        }
+        // A node with a full disk cannot catch up until a client has freed some space.
+        let is_full = self.node.journal().low_space().is_some();
+        if is_full || self.has_been_ready.load(Ordering::Relaxed) {
+            return None;
+        }
+        self.why_not_ready()
+    }
+
+    /// Reason for which the node can answer no request of a client; `None` if it can.
+    fn why_not_working(&self) -> Option<String> {
         if let Some(stalled) = self.node.disk_stalled() {
             return Some(format!("the disk has completed no write for {} s", stalled.as_secs()));
         }
@@ -119,6 +139,14 @@ impl Health {
             let foreign_peers = self.node.foreign_peers().borrow().clone();
             let why = foreign_peers.or_else(|| self.node.why_no_cluster());
             return Some(why.unwrap_or_else(|| "the node does not take part in its cluster".to_owned()));
+        }
+        self.node.readiness().is_cut_off().then(|| "the node reaches no majority of its cluster".to_owned())
+    }
+
+    /// Reason for which the node is not ready, in one or more lines; `None` if it is ready.
+    pub(crate) fn why_not_ready(&self) -> Option<String> {
+        if let Some(why) = self.why_not_working() {
+            return Some(why);
         }
         let absent = self.node.readiness().absences().absent;
         let mut why = match absent.count {
@@ -150,13 +178,14 @@ impl Health {
         *self.serving.borrow()
     }
 
-    /// Returns true if this node could take over the work of another one: its disk and certificate are in order, and
-    /// all its replicas are present.
+    /// Returns true if this node could take over the work of another one: its disk and certificate are in order, it
+    /// reaches a majority, and all its replicas are present.
     fn can_stand_in(&self) -> bool {
         let disk_works = self.node.disk_stalled().is_none() && self.node.journal().low_space().is_none();
         disk_works
             && self.certificate_defect().is_none()
             && self.node.lost_majority().is_none()
+            && !self.node.readiness().is_cut_off()
             && !self.node.readiness().has_absent_replicas()
             && self.single_copies().is_none()
             && self.states.why_not_ready().is_none()
@@ -167,6 +196,7 @@ impl Health {
     async fn report_ready(&self, is_ready: impl FnOnce() -> bool) {
         let mut reported = self.reported_ready.lock().await;
         let is_ready = is_ready();
+        self.has_been_ready.fetch_or(is_ready, Ordering::Relaxed);
         if *reported != is_ready {
             *reported = is_ready;
             let status = if is_ready { ServingStatus::Serving } else { ServingStatus::NotServing };

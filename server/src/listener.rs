@@ -6,14 +6,17 @@
 //!     └ error, such as no file descriptors: a warning, and another attempt soon
 //! ```
 
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt as _};
 use quipu_protocol::environment::{Clock, Environment, Listener};
 use quipu_protocol::transport::{self, Incoming};
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
 /// Time between a failed accept and the next one. The reason rarely disappears at once.
@@ -50,6 +53,54 @@ impl ConnectionLimit {
     pub(crate) fn open(&self) -> usize {
         self.max_connections - self.free.available_permits()
     }
+
+    /// Counts one more connection until the result is dropped; `None` at the limit.
+    pub(crate) fn admit(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.free).try_acquire_owned().ok()
+    }
+}
+
+/// Connections that have not yet shown what they are for, and make room for new ones at a limit. They are numbered in
+/// the order of their arrival.
+#[derive(Default)]
+pub(crate) struct Newcomers {
+    by_address: BTreeMap<IpAddr, BTreeSet<u64>>,
+    count: u64,
+}
+
+impl Newcomers {
+    pub(crate) const fn count(&self) -> u64 {
+        self.count
+    }
+
+    pub(crate) fn count_from(&self, address: IpAddr) -> u64 {
+        self.by_address.get(&address).map_or(0, |numbers| numbers.len() as u64)
+    }
+
+    pub(crate) fn oldest_from(&self, address: IpAddr) -> Option<u64> {
+        self.by_address.get(&address)?.first().copied()
+    }
+
+    /// Returns the oldest connection of the address that has the most. So a flood displaces its own connections, and
+    /// not the single one of a probe or of a real client.
+    pub(crate) fn first_to_close(&self) -> Option<u64> {
+        let busiest = self.by_address.values().min_by_key(|numbers| (Reverse(numbers.len()), numbers.first()))?;
+        busiest.first().copied()
+    }
+
+    pub(crate) fn insert(&mut self, address: IpAddr, number: u64) {
+        let is_new = self.by_address.entry(address).or_default().insert(number);
+        self.count += u64::from(is_new);
+    }
+
+    pub(crate) fn remove(&mut self, address: IpAddr, number: u64) {
+        let Some(numbers) = self.by_address.get_mut(&address) else { return };
+        let was_present = numbers.remove(&number);
+        self.count -= u64::from(was_present);
+        if numbers.is_empty() {
+            self.by_address.remove(&address);
+        }
+    }
 }
 
 /// Returns the connections that arrive at `listener`, within the limit of `permits`. All of them
@@ -78,7 +129,7 @@ pub(crate) fn connections(
                         continue;
                     }
                 };
-                let Ok(permit) = Arc::clone(&permits.free).try_acquire_owned() else {
+                let Some(permit) = permits.admit() else {
                     let ConnectionLimit { bound, max_connections, .. } = permits;
                     warnings.warn(|| {
                         tracing::warn!(
@@ -120,5 +171,25 @@ impl Warnings {
             self.last = Some(now);
             log();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flood_displaces_its_own_connections_first() {
+        let probe = IpAddr::from([10, 0, 0, 1]);
+        let flood = IpAddr::from([10, 0, 0, 2]);
+        let mut newcomers = Newcomers::default();
+        newcomers.insert(probe, 1);
+        newcomers.insert(flood, 2);
+        newcomers.insert(flood, 3);
+        assert_eq!(newcomers.first_to_close(), Some(2));
+
+        newcomers.remove(flood, 2);
+        assert_eq!(newcomers.count(), 2);
+        assert_eq!(newcomers.first_to_close(), Some(1), "among equal addresses, the oldest connection goes");
     }
 }

@@ -300,6 +300,19 @@ impl Cluster {
         join_all(self.nodes.iter().map(Node::serves)).await;
     }
 
+    /// Waits until `node`, which has an empty data directory, serves. Confirms the loss of the former one if the cluster
+    /// asks for that.
+    pub async fn confirm_loss(&self, node: &Node) {
+        let placement = self.client.placement();
+        eventually("the node is admitted", async || {
+            if let Ok(loss) = placement.describe_disk_loss(node.id()).await {
+                placement.confirm_disk_loss(&loss).await.map_err(|error| error.to_string())?;
+            }
+            node.health().await
+        })
+        .await;
+    }
+
     /// Sends SIGKILL to every node, without a pause in between.
     pub fn kill_all(&self) {
         for node in &self.nodes {

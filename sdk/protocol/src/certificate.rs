@@ -29,13 +29,16 @@ pub struct Certificate {
 }
 
 /// Holder of a certificate. A certificate names it in a URI among its subject alternative names:
-/// `quipu://node/2` or `quipu://user/billing`. In a user's name, all characters but `A-Z a-z 0-9 . _ @ -` are
+/// `quipu://node/2`, `quipu://node/any` or `quipu://user/billing`. In a user's name, all characters but `A-Z a-z 0-9 . _ @ -` are
 /// percent-encoded, with capital letters: `quipu://user/CN%3Dbilling`.
 #[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum Subject {
     /// A node of the cluster.
     #[display("node {_0}")]
     Node(NodeId),
+    /// Each node of the cluster: all of them share the certificate.
+    #[display("any node")]
+    AnyNode,
     /// A user.
     #[display("user {_0}")]
     User(UserName),
@@ -49,13 +52,24 @@ impl Subject {
     pub fn uri(&self) -> String {
         match self {
             Self::Node(node) => format!("{}node/{node}", Self::SCHEME),
+            Self::AnyNode => format!("{}node/any", Self::SCHEME),
             Self::User(user) => format!("{}user/{}", Self::SCHEME, utf8_percent_encode(user.as_str(), ENCODED_IN_URI)),
+        }
+    }
+
+    /// Returns the nodes as which the holder may act; `None` for a user.
+    pub fn as_node(&self) -> Option<CertifiedNode> {
+        match self {
+            Self::Node(node) => Some(CertifiedNode::One(*node)),
+            Self::AnyNode => Some(CertifiedNode::Any),
+            Self::User(_) => None,
         }
     }
 
     /// Parses a URI. Each subject has exactly one.
     pub fn from_uri(uri: &str) -> Result<Self, ParseError> {
         let subject = match uri.strip_prefix(Self::SCHEME).and_then(|path| path.split_once('/')) {
+            Some(("node", "any")) => Some(Self::AnyNode),
             Some(("node", node)) => node.parse().ok().filter(|node| *node != 0).map(NodeId::new).map(Self::Node),
             Some(("user", user)) => percent_decode_str(user).decode_utf8_lossy().parse().ok().map(Self::User),
             _ => None,
@@ -63,6 +77,24 @@ impl Subject {
         let invalid =
             || ParseError(format!("invalid subject {uri:?}: expected quipu://node/NUMBER or quipu://user/NAME"));
         subject.filter(|subject| subject.uri() == uri).ok_or_else(invalid)
+    }
+}
+
+/// The node in a certificate. It is an extension of each request between nodes that use TLS.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+pub enum CertifiedNode {
+    /// The certificate belongs to this node alone.
+    #[display("{_0}")]
+    One(NodeId),
+    /// All nodes share the certificate.
+    #[display("any")]
+    Any,
+}
+
+impl CertifiedNode {
+    /// Returns true if the holder may act as `node`.
+    pub fn covers(self, node: NodeId) -> bool {
+        self == Self::Any || self == Self::One(node)
     }
 }
 
@@ -120,7 +152,9 @@ mod tests {
 
     #[test]
     fn subject_has_exactly_one_uri() {
-        for uri in ["quipu://node/2", "quipu://user/ann@example.org", "quipu://user/CN%3Da%2Fb%20%C3%BC"] {
+        for uri in
+            ["quipu://node/2", "quipu://node/any", "quipu://user/ann@example.org", "quipu://user/CN%3Da%2Fb%20%C3%BC"]
+        {
             assert_eq!(Subject::from_uri(uri).expect("a subject").uri(), uri);
         }
         for uri in

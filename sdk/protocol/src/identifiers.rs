@@ -41,6 +41,21 @@ number! {
     /// Number of a node, from 1, chosen by its operator.
     NodeId(u64)
 }
+
+impl NodeId {
+    /// Returns the number with which a host's name ends, such as 3 for `quipu-3` and for `quipu-3.example.com`. The name
+    /// may also be only that number. `None` if there is no number, or it is 0.
+    pub fn of_host(name: &str) -> Option<Self> {
+        let (label, domain) = name.split_once('.').unwrap_or((name, ""));
+        let prefix = label.trim_end_matches(|character: char| character.is_ascii_digit());
+        // A sign, a fraction and an IP address are mistakes, and no names.
+        let is_name = prefix.starts_with(|first: char| first.is_ascii_alphabetic());
+        let is_number = prefix.is_empty() && domain.is_empty();
+        let number: u64 = label[prefix.len()..].parse().ok()?;
+        ((is_name || is_number) && number >= 1).then_some(Self::new(number))
+    }
+}
+
 number! {
     /// Id of a log, and of the Raft group that replicates it. Never reused.
     #[derive(serde::Serialize, serde::Deserialize)]

@@ -11,7 +11,7 @@ use quipu_protocol::{ClusterId, LogId, NodeId, Offset, OffsetRange, ReplicaId, R
 use crate::wire::{FromMessage, MalformedResponse, TryFromMessage, node};
 use crate::{
     AlteredLog, ClusterStatus, CreatedLog, CursorHold, Hold, HoldState, HoldUsage, LogDescription, LogSummary,
-    NodeSecurity, NodeState, NodeStatus, Probation, ReplicaDescription, ReplicaRole, ReplicaState,
+    NodeSecurity, NodeState, NodeStatus, Probation, ReplicaDescription, ReplicaRole, ReplicaState, WaitingNode,
 };
 
 impl TryFromMessage<v1::AlterLogResponse> for AlteredLog {
@@ -114,7 +114,15 @@ impl FromMessage<v1::StatusResponse> for ClusterStatus {
             lost: FromMessage::of(answer.lost.unwrap_or_default()),
             moves: FromMessage::of(answer.moves),
             zone_risks: FromMessage::of(answer.zone_risks.unwrap_or_default()),
+            waiting_nodes: answer.waiting_nodes.into_iter().map(FromMessage::of).collect(),
         }
+    }
+}
+
+impl FromMessage<v1::WaitingNode> for WaitingNode {
+    fn of(node: v1::WaitingNode) -> Self {
+        let was_removed = node.need() == v1::waiting_node::Need::Resumption;
+        Self { id: NodeId::new(node.id), address: node.address, was_removed }
     }
 }
 

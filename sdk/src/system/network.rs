@@ -22,15 +22,17 @@ pub(super) struct Tcp;
 impl Network for Tcp {
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Connection>>> {
         Box::pin(async move {
-            let addresses = lookup_host(address).await.map_err(|error| {
-                io::Error::new(error.kind(), format!("cannot resolve the name in {address:?}: {error}"))
-            })?;
+            let addresses = look_up(address).await?;
             let delay = || tokio::time::sleep(ATTEMPT_DELAY);
             #[expect(clippy::disallowed_methods, reason = "the environment is where sockets come from")]
-            let stream = connect_any(addresses.collect(), TcpStream::connect::<SocketAddr>, delay).await?;
+            let stream = connect_any(addresses, TcpStream::connect::<SocketAddr>, delay).await?;
             stream.set_nodelay(true)?;
             Ok(Box::new(stream) as Box<dyn Connection>)
         })
+    }
+
+    fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Vec<String>>> {
+        Box::pin(async move { Ok(look_up(address).await?.iter().map(ToString::to_string).collect()) })
     }
 
     #[expect(clippy::disallowed_methods, reason = "the environment is where sockets come from")]
@@ -39,6 +41,13 @@ impl Network for Tcp {
             let listener = TcpListener::bind(address).await?;
             Ok(Box::new(Accepting { listener }) as Box<dyn Listener>)
         })
+    }
+}
+
+async fn look_up(address: &str) -> io::Result<Vec<SocketAddr>> {
+    match lookup_host(address).await {
+        Ok(addresses) => Ok(addresses.collect()),
+        Err(error) => Err(io::Error::new(error.kind(), format!("cannot resolve the name in {address:?}: {error}"))),
     }
 }
 

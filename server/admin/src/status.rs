@@ -5,12 +5,21 @@ use std::time::Duration;
 
 use quipu_sdk::{
     ByteCount, DiskAccount, LowSpace, NodePhase, NodeState, NodeStatus, Offset, ResyncPhase, TimeSpan, Timestamp,
+    WaitingNode,
 };
 
 use crate::escape::escaped;
 
 /// A certificate that ends sooner than this is reported.
 const EXPIRY_WARNING: Duration = Duration::from_secs(30 * 86_400);
+
+/// Describes a node that cannot join without an operator.
+pub fn waiting(WaitingNode { id, was_removed, .. }: &WaitingNode) -> String {
+    if *was_removed {
+        return format!("node {id} was removed, but still runs, and asks to join");
+    }
+    format!("node {id} has started with an empty data directory, and waits for a confirmation")
+}
 
 /// Returns the word for the state of a node.
 pub const fn state_name(state: NodeState) -> &'static str {

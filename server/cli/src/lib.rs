@@ -35,6 +35,7 @@ mod decode;
 pub mod doctor;
 mod group;
 mod hold;
+mod init;
 mod input;
 pub mod lines;
 mod log;
@@ -108,6 +109,7 @@ enum Command {
     Group(group::GroupCommand),
     #[command(subcommand)]
     Transaction(transaction::TransactionCommand),
+    Init(init::InitArguments),
     #[command(subcommand)]
     Node(node::NodeCommand),
     Rebalance(rebalance::RebalanceArguments),
@@ -162,6 +164,7 @@ impl ClientCommand {
         match self.0 {
             Command::Log(command) => command.run(&client()?, environment).await,
             Command::Topic(command) => command.run(&client()?).await,
+            Command::Init(arguments) => init::run(&arguments, &client()?, environment).await,
             Command::Node(command) => command.run(&client()?, environment).await,
             Command::Rebalance(arguments) => rebalance::run(&arguments, &client()?, environment).await,
             Command::Append(arguments) => append::run(arguments, connection.timeout(), &client()?).await,

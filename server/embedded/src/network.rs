@@ -48,6 +48,10 @@ impl Network for Shortcut {
         })
     }
 
+    fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Vec<String>>> {
+        self.outer.resolve(address)
+    }
+
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         Box::pin(async move {
             let outer = self.outer.listen(address).await?;

@@ -87,14 +87,16 @@ impl Node {
     }
 
     /// Allows a node with [`explicit_founding`](crate::Builder::explicit_founding) to create its cluster. Call it once in
-    /// the life of the cluster, for example under a flag of your program. Changes nothing if the node has a cluster.
+    /// the life of the cluster, for example under a flag of your program. The permission ends with this
+    /// start of the node. Changes nothing if the node has a cluster.
     ///
     /// # Errors
-    /// If the permission cannot be written to the data directory.
+    /// If the node has been shut down.
     pub fn found_cluster(&self) -> std::io::Result<()> {
-        let disk = self.running.lock().as_ref().map(|running| Arc::clone(&running.disk));
-        let disk = disk.ok_or_else(|| std::io::Error::other(SHUT_DOWN))?;
-        quipu_storage::disk::write_whole_file(&*disk, quipu_storage::identity::FOUNDING_PERMIT_FILE, b"\n")
+        let running = self.running.lock();
+        let running = running.as_ref().ok_or_else(|| std::io::Error::other(SHUT_DOWN))?;
+        running.server.node().permit_founding();
+        Ok(())
     }
 
     /// Returns the reason why the node is not ready. If the node itself is ready, returns the reason why a state

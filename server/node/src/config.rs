@@ -51,19 +51,17 @@ pub struct BootstrapOptions {
     /// Nodes with which this node creates a cluster, or through which it joins one. May include
     /// the node itself. A new node without peers creates a cluster of one.
     pub peers: BTreeMap<NodeId, String>,
-    /// Address of a member through which a new node joins. With one, it never creates a cluster.
+    /// Address of members through which a new node joins; its name may stand for several. With one, the node creates
+    /// a cluster only with an operator's permit.
     pub join: Option<String>,
     /// Zone that the node names when it registers; empty for none.
     pub zone: String,
     /// The addresses that the node registers for Kafka's clients, one for each listener.
     pub kafka_endpoints: Vec<v1::KafkaEndpoint>,
-    /// True if the operator has confirmed that the node's former disk is lost. The new disk
-    /// then replaces it even while another node's disk is still being replaced.
-    pub replaces_disk: bool,
     /// Time for which a new node without peers waits for calls of an existing cluster, before it
     /// creates one.
     pub founding_delay: Duration,
-    /// True if a new node creates a cluster only with an operator's permit in its data directory.
+    /// True if a new node creates a cluster only with an operator's permit, even without `join`.
     pub needs_permit: bool,
     /// True if the node reaches a peer through a third node while the link is cut, and relays for others.
     pub relays_connections: bool,
@@ -166,7 +164,6 @@ impl NodeConfig {
                 join: None,
                 zone: String::new(),
                 kafka_endpoints: Vec::new(),
-                replaces_disk: false,
                 founding_delay: Self::FOUNDING_DELAY,
                 needs_permit: false,
                 relays_connections: true,

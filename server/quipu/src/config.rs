@@ -14,15 +14,20 @@ use serde::Serialize;
 /// Flags that configure a node.
 #[derive(Debug, Args)]
 pub(crate) struct ConfigArguments {
-    /// Number of this node in the cluster, from 1. No default.
+    /// Number of this node in the cluster, from 1. With {hostname}, the number with which the host's
+    /// name ends. No default.
     #[arg(long, value_name = "N")]
-    node_id: Option<u64>,
+    node_id: Option<String>,
     /// Address to listen on, host:port. Other nodes and clients use this node's entry in --peers,
     /// which may differ, for example behind NAT. Default: that entry.
     #[arg(long, value_name = "ADDRESS")]
     listen: Option<String>,
-    /// Address for HTTP, host:port. Serves /metrics for Prometheus, /healthz (the process works)
-    /// and /readyz (another node may be stopped). Default: no HTTP.
+    /// Address at which other nodes and clients reach this node, host:port. {hostname} stands for the
+    /// host's name, and {node} for the node's number. Default: this node's entry in --peers.
+    #[arg(long, value_name = "ADDRESS")]
+    advertise: Option<String>,
+    /// Address for HTTP, host:port. Serves /metrics for Prometheus, /healthz (the process works),
+    /// /serving (clients may be sent here) and /readyz (another node may be stopped). Default: no HTTP.
     #[arg(long, value_name = "ADDRESS")]
     http: Option<String>,
     /// Address that serves /metrics in plaintext and without a login, host:port. With --certs,
@@ -51,9 +56,9 @@ pub(crate) struct ConfigArguments {
     /// default.
     #[arg(long, value_name = "ID=ADDRESS,…")]
     peers: Option<String>,
-    /// Address of any member of a running cluster, host:port. With an empty data directory, the node
-    /// joins that cluster, and never creates one. --peers then needs only this node, and nothing if
-    /// others can reach it at --listen. Default: none.
+    /// Address of any member of a cluster, host:port. Its name may stand for all nodes, this one
+    /// included. With an empty data directory, the node joins that cluster, and creates one only at
+    /// the command `quipu init`. It needs no --peers then. Default: none.
     #[arg(long, value_name = "ADDRESS")]
     join: Option<String>,
     /// Rack or availability zone of this node. The replicas of each log are spread over the zones.
@@ -78,13 +83,16 @@ pub(crate) struct ConfigArguments {
 impl ConfigArguments {
     /// Reads the file, the environment and the flags, in this order.
     pub(super) fn draft(self) -> Result<Draft, ConfigError> {
-        let mut draft = Draft::new();
+        let mut draft = Draft::new().host_name(rustix::system::uname().nodename().to_string_lossy());
         if let Some(file) = &self.config {
             draft = draft.file(file)?;
         }
         draft = draft.environment(std::env::vars_os())?;
         if let Some(node) = self.node_id {
-            draft = draft.node(node);
+            draft = draft.node_text("--node-id", &node)?;
+        }
+        if let Some(address) = self.advertise {
+            draft = draft.advertise(address);
         }
         if let Some(listen) = self.listen {
             draft = draft.listen(listen);

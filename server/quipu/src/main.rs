@@ -18,7 +18,6 @@ mod core_dumps;
 mod demo;
 mod file_size;
 mod gameday;
-mod init;
 mod man;
 mod probe;
 mod recover;
@@ -74,7 +73,6 @@ Try it:
 enum Command {
     Serve(serve::ServeArguments),
     Up(up::UpArguments),
-    Init(init::InitArguments),
     Recover(recover::RecoverArguments),
     Demo(demo::DemoArguments),
     Gameday(gameday::GamedayArguments),
@@ -92,7 +90,7 @@ enum Command {
 
 /// Commands that do not use a cluster. They accept the flags of a connection, as every command
 /// does, and ignore them.
-const NO_CLIENTS: [&str; 7] = ["serve", "up", "init", "recover", "demo", "completions", "man"];
+const NO_CLIENTS: [&str; 6] = ["serve", "up", "recover", "demo", "completions", "man"];
 
 impl Arguments {
     /// Parses the arguments of the process. After help or a usage error, returns the exit code.
@@ -175,7 +173,6 @@ async fn dispatch(arguments: Arguments) -> ExitCode {
     let done = match command {
         Command::Serve(arguments) => return serve::run(arguments).await,
         Command::Up(arguments) => return up::run(arguments).await,
-        Command::Init(arguments) => init::run(arguments),
         Command::Recover(arguments) => recover::run(arguments).await,
         Command::Probe(arguments) => probe::run(&arguments, &environment).await,
         Command::Config(command) => command.run(),

@@ -6,7 +6,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use quipu_protocol::NodeId;
 
 use super::draft::Draft;
-use super::keys::{HTTP, JOIN, KAFKA_ADVERTISE, KAFKA_LISTEN, LISTEN, METRICS, NODE_ID, OTLP_ENDPOINT, PEERS, ZONE};
+use super::keys::{
+    ADVERTISE, HTTP, JOIN, KAFKA_ADVERTISE, KAFKA_LISTEN, LISTEN, METRICS, NODE_ID, OTLP_ENDPOINT, PEERS, ZONE,
+};
 use super::listeners::{self, ListenerConfig};
 use super::oauth::OauthConfig;
 use super::settings::{INTERNAL, SETTINGS, Setting, Settings};
@@ -15,7 +17,14 @@ use super::{ConfigError, MAX_NODES, ServerConfig};
 impl Draft {
     /// Checks all values that are set. Missing values are no error here, because a later layer may set them.
     pub fn check(&self) -> Result<(), ConfigError> {
+        self.clone().resolved()?.check_resolved()
+    }
+
+    fn check_resolved(&self) -> Result<(), ConfigError> {
         check_settings(&self.settings)?;
+        if let Some(address) = &self.advertise {
+            check_address(ADVERTISE, address, Port::Known)?;
+        }
         check_peers(self.node.map(NodeId::new), &self.peers)?;
         let kafka_listeners = self.kafka_listeners()?;
         let mut addresses =
@@ -45,10 +54,10 @@ impl Draft {
     /// Required keys that are not set.
     pub fn missing(&self) -> Vec<&'static str> {
         let mut missing = Vec::new();
-        if self.node.is_none() {
+        if self.node.is_none() && !self.is_numbered_by_host {
             missing.push(NODE_ID);
         }
-        if self.peers.is_empty() && !self.joins_from_listen() {
+        if self.peers.is_empty() && self.advertise.is_none() && !self.joins_from_listen() {
             missing.push(PEERS);
         }
         let describes_listeners = self.kafka_advertise.is_some() || !self.listener_options.is_empty();
@@ -71,23 +80,27 @@ impl Draft {
 
     /// Checks all values, and that none is missing.
     pub fn validate(mut self) -> Result<ServerConfig, ConfigError> {
+        self = self.resolved()?;
         if self.joins_from_listen()
             && let Some(node) = self.node
             && let Some(listen) = &self.listen
         {
             self.peers.insert(NodeId::new(node), listen.clone());
         }
-        self.check()?;
+        self.check_resolved()?;
         let missing = |key, flag| ConfigError::Missing { key, flag };
         let node = self.node.ok_or_else(|| missing(NODE_ID, "--node-id"))?;
         // The node is one of the peers, if there are any.
         let listen = self.effective_listen().ok_or_else(|| missing(PEERS, "--peers"))?.to_owned();
         if self.peers.is_empty() {
-            let own = "the address at which others reach this node, as --peers ID=HOST:PORT";
+            let own = "the address at which others reach this node, as --advertise HOST:PORT";
             return Err(missing(PEERS, if self.join.is_some() { own } else { "--peers" }));
         }
         if self.missing().contains(&KAFKA_LISTEN) {
             return Err(missing(KAFKA_LISTEN, "--kafka"));
+        }
+        if self.settings.rejoin_after_removal == 1 && self.join.is_none() {
+            return Err(missing(JOIN, "--join, which raft.rejoin_after_removal needs"));
         }
         Ok(ServerConfig {
             oauth: OauthConfig::of(&self.oauth, self.certs_directory.is_some())?,

@@ -8,8 +8,8 @@ use toml::{Table, Value};
 
 use super::ConfigError;
 use super::keys::{
-    CERTS_DIR, DATA_DIR, HTTP, IgnoredVariable, JOIN, KAFKA_ADVERTISE, KAFKA_LISTEN, KEY_FILE, LISTEN, METRICS,
-    NODE_ID, OAUTH, OTHERS, OTLP_ENDPOINT, PEERS, STORE, ZONE,
+    ADVERTISE, CERTS_DIR, DATA_DIR, HOSTNAME, HTTP, IgnoredVariable, JOIN, KAFKA_ADVERTISE, KAFKA_LISTEN, KEY_FILE,
+    LISTEN, METRICS, NODE_ID, OAUTH, OTHERS, OTLP_ENDPOINT, PEERS, STORE, ZONE,
 };
 use super::listeners::{LISTENERS, OptionKey};
 use super::nearest::nearest;
@@ -23,7 +23,11 @@ const MAX_FILE_BYTES: u64 = 1 << 20;
 #[derive(Clone, Debug, Default)]
 pub struct Draft {
     pub(super) node: Option<u64>,
+    /// True if `node` is to be taken from `host_name`.
+    pub(super) is_numbered_by_host: bool,
+    pub(super) host_name: Option<String>,
     pub(super) listen: Option<String>,
+    pub(super) advertise: Option<String>,
     pub(super) http: Option<String>,
     pub(super) metrics: Option<String>,
     pub(super) kafka: Option<String>,
@@ -72,7 +76,7 @@ impl Draft {
         for (key, value) in text.parse::<Table>()? {
             match (key.as_str(), value) {
                 (PEERS, Value::Table(peers)) => self = self.peers(peers_of_table(&peers)?),
-                (NODE_ID | LISTEN | HTTP | METRICS | DATA_DIR | JOIN | ZONE | PEERS, value) => {
+                (NODE_ID | LISTEN | ADVERTISE | HTTP | METRICS | DATA_DIR | JOIN | ZONE | PEERS, value) => {
                     self = self.top_level(&key, value)?;
                 }
                 (_, Value::Table(section)) if is_section(&key) => {
@@ -91,7 +95,9 @@ impl Draft {
     fn top_level(self, key: &str, value: Value) -> Result<Self, ConfigError> {
         match (key, value) {
             (NODE_ID, Value::Integer(number)) if number >= 1 => Ok(self.node(number.unsigned_abs())),
+            (NODE_ID, Value::String(text)) => self.node_text(NODE_ID, &text),
             (NODE_ID, value) => Err(bad_value(key, &value, "a number from 1")),
+            (ADVERTISE, Value::String(address)) => Ok(self.advertise(address)),
             (LISTEN, Value::String(address)) => Ok(self.listen(address)),
             (JOIN, Value::String(address)) => Ok(self.join(address)),
             (ZONE, Value::String(zone)) => Ok(self.zone(zone)),
@@ -182,7 +188,35 @@ impl Draft {
     #[must_use]
     pub fn node(mut self, node: u64) -> Self {
         self.node = Some(node);
+        self.is_numbered_by_host = false;
         self.note_origin(NODE_ID)
+    }
+
+    /// Sets the node's number from a text: a number, a name that ends with one, or `{hostname}`. An error calls the
+    /// text `name`, which is its key, its flag or its variable.
+    pub fn node_text(mut self, name: &str, text: &str) -> Result<Self, ConfigError> {
+        if text == HOSTNAME {
+            self.is_numbered_by_host = true;
+            return Ok(self.note_origin(NODE_ID));
+        }
+        let expected = "a number from 1, a name that ends with one, or {hostname}";
+        let refused = || ConfigError::BadValue { key: name.to_owned(), found: format!("{text:?}"), expected };
+        Ok(self.node(NodeId::of_host(text).ok_or_else(refused)?.get()))
+    }
+
+    /// Sets the name for which the placeholder `{hostname}` stands.
+    #[must_use]
+    pub fn host_name(mut self, name: impl Into<String>) -> Self {
+        self.host_name = Some(name.into());
+        self
+    }
+
+    /// Sets the address at which other nodes and clients reach this node. It may contain placeholders. Default: the
+    /// node's own entry of the peers.
+    #[must_use]
+    pub fn advertise(mut self, address: impl Into<String>) -> Self {
+        self.advertise = Some(address.into());
+        self.note_origin(ADVERTISE)
     }
 
     /// Sets the address to listen on. Default: the node's own entry of the peers.
@@ -250,7 +284,7 @@ impl Draft {
         self.note_origin(DATA_DIR)
     }
 
-    /// Sets the address of a member through which a new node joins its cluster.
+    /// Sets the address through which a new node joins its cluster. Its name may stand for several nodes.
     #[must_use]
     pub fn join(mut self, address: impl Into<String>) -> Self {
         self.join = Some(address.into());
@@ -340,11 +374,17 @@ impl Draft {
     }
 
     /// Every key, in the order of the example file, and then the options of listeners that are set.
+    /// Placeholders are replaced where that is possible.
     pub fn entries(&self) -> Vec<Entry> {
+        self.clone().resolved().as_ref().unwrap_or(self).literal_entries()
+    }
+
+    fn literal_entries(&self) -> Vec<Entry> {
         let peers: Vec<String> = self.peers.iter().map(|(node, address)| format!("{node}={address}")).collect();
         let others = [
             (NODE_ID, self.node.map(|node| node.to_string())),
             (LISTEN, self.effective_listen().map(ToOwned::to_owned)),
+            (ADVERTISE, self.advertise.clone()),
             (HTTP, self.http.clone()),
             (METRICS, self.metrics.clone()),
             (DATA_DIR, self.data_directory.as_ref().map(|path| path.display().to_string())),

@@ -11,8 +11,8 @@ use std::ffi::{OsStr, OsString};
 
 use super::draft::Draft;
 use super::keys::{
-    self, CERTS_DIR, DATA_DIR, HTTP, IgnoredVariable, JOIN, KAFKA_ADVERTISE, KAFKA_LISTEN, KEY_FILE, LISTEN, METRICS,
-    NODE_ID, OTLP_ENDPOINT, PEERS, PREFIX, STORE, ZONE, variable_of,
+    self, ADVERTISE, CERTS_DIR, DATA_DIR, HTTP, IgnoredVariable, JOIN, KAFKA_ADVERTISE, KAFKA_LISTEN, KEY_FILE, LISTEN,
+    METRICS, NODE_ID, OTLP_ENDPOINT, PEERS, PREFIX, STORE, ZONE, variable_of,
 };
 use super::listeners::OptionKey;
 use super::nearest::nearest;
@@ -121,7 +121,10 @@ impl Draft {
             STORE => Ok(self.store(text)),
             KEY_FILE => Ok(self.key_file(text)),
             JOIN => Ok(self.join(text)),
+            // Kubernetes sets a variable to the empty text if the label to which it refers is missing.
+            ZONE if text.is_empty() => Ok(self),
             ZONE => Ok(self.zone(text)),
+            ADVERTISE => Ok(self.advertise(text)),
             HTTP => Ok(self.http(text)),
             METRICS => Ok(self.metrics(text)),
             OTLP_ENDPOINT => Ok(self.otlp_endpoint(text)),
@@ -129,10 +132,7 @@ impl Draft {
             KAFKA_ADVERTISE => Ok(self.kafka_advertise(text)),
             _ if keys::OAUTH.contains(&key) => self.oauth(key, text),
             PEERS => self.peers_text(text),
-            NODE_ID => match text.parse() {
-                Ok(node) if node >= 1 => Ok(self.node(node)),
-                _ => Err(bad("a number from 1")),
-            },
+            NODE_ID => self.node_text(variable, text),
             _ => {
                 let setting = Setting::find(key).ok_or_else(|| bad("the variable of a setting"))?;
                 self.set(key, super::draft::number(setting, &variable_of(key), text)?)
@@ -243,6 +243,9 @@ mod tests {
             refusal(&[("QUIPU_RAFT_HEARTBEAT_MS", "soon")]),
             "QUIPU_RAFT_HEARTBEAT_MS = \"soon\": expected a duration such as 500ms, 1h30m or 7d (units: ms, s, m, h, d, w, y)"
         );
-        assert_eq!(refusal(&[("QUIPU_NODE_ID", "0")]), "QUIPU_NODE_ID = \"0\": expected a number from 1");
+        for text in ["0", "-1", "1.5", "quipu", "10.0.0.1"] {
+            let expected = "expected a number from 1, a name that ends with one, or {hostname}";
+            assert_eq!(refusal(&[("QUIPU_NODE_ID", text)]), format!("QUIPU_NODE_ID = {text:?}: {expected}"));
+        }
     }
 }

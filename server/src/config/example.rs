@@ -17,13 +17,19 @@ pub fn example() -> String {
          # contradictory values are rejected. Settings are shown with their defaults.\n\
          # Sizes and durations may be strings with a unit, such as \"1.5GiB\" or \"7d\".\n\
          \n\
-         # Number of this node, from 1.\n\
+         # Number of this node, from 1. With \"{hostname}\", the number with which the\n\
+         # host's name ends.\n\
          node_id = 1\n\
          \n\
          # Address to listen on. Default: the entry of this node in [peers].\n\
          listen = \"0.0.0.0:7001\"\n\
          \n\
-         # HTTP address for /metrics, /healthz and /readyz. Default: no HTTP.\n\
+         # Address at which other nodes and clients reach this node. {hostname} stands\n\
+         # for the host's name, and {node} for the node's number. Default: the entry of\n\
+         # this node in [peers].\n\
+         # advertise = \"{hostname}.example.com:7001\"\n\
+         \n\
+         # HTTP address for /metrics and the probes. Default: no HTTP.\n\
          http = \"127.0.0.1:7101\"\n\
          \n\
          # With TLS, /metrics needs a login. This address serves it in plaintext to\n\
@@ -33,8 +39,9 @@ pub fn example() -> String {
          # Data directory. Only one process can use it at a time.\n\
          data_dir = \"/var/lib/quipu\"\n\
          \n\
-         # Address of a member through which a new node joins a running cluster. The\n\
-         # node then never creates a cluster, and [peers] needs only its own entry.\n\
+         # Address through which a new node joins a running cluster. Its name may stand\n\
+         # for all nodes. The node then needs no [peers], and creates a cluster only at\n\
+         # the command `quipu init`.\n\
          # join = \"10.0.0.2:7001\"\n\
          \n\
          # Rack or availability zone of this node. Replicas are spread over the zones.\n\

@@ -5,6 +5,7 @@ use std::fmt;
 /// Keys that are not settings.
 pub(super) const NODE_ID: &str = "node_id";
 pub(super) const LISTEN: &str = "listen";
+pub(super) const ADVERTISE: &str = "advertise";
 pub(super) const HTTP: &str = "http";
 pub(super) const METRICS: &str = "metrics";
 pub(super) const CERTS_DIR: &str = "security.certs_dir";
@@ -25,9 +26,10 @@ pub(super) const OAUTH_CA_FILE: &str = "oauth.ca_file";
 /// The keys that describe the OpenID provider.
 pub(super) const OAUTH: [&str; 5] = [OAUTH_ISSUER, OAUTH_AUDIENCE, OAUTH_USER_CLAIM, OAUTH_JWKS, OAUTH_CA_FILE];
 /// All keys that are not in the table of settings, in the order of the example file.
-pub(super) const OTHERS: [&str; 19] = [
+pub(super) const OTHERS: [&str; 20] = [
     NODE_ID,
     LISTEN,
+    ADVERTISE,
     HTTP,
     METRICS,
     DATA_DIR,
@@ -46,6 +48,9 @@ pub(super) const OTHERS: [&str; 19] = [
     OAUTH_CA_FILE,
     OTLP_ENDPOINT,
 ];
+
+/// The value of [`NODE_ID`] that stands for the name of the host.
+pub(super) const HOSTNAME: &str = "{hostname}";
 
 /// Beginning of all variables.
 pub(super) const PREFIX: &str = "QUIPU_";

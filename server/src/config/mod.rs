@@ -29,6 +29,7 @@ mod mapping_rules;
 mod nearest;
 mod oauth;
 mod origin;
+mod placeholders;
 mod settings;
 
 use std::collections::BTreeMap;
@@ -129,7 +130,7 @@ impl ServerConfig {
         &self.peers[&self.node]
     }
 
-    /// Address of a member through which a new node joins, `host:port`; `None` without one.
+    /// Address of one or more members through which a new node joins, `host:port`; `None` without one.
     pub fn join(&self) -> Option<&str> {
         self.join.as_deref()
     }

@@ -156,6 +156,8 @@ settings! {
             "A replica saves its state after it has applied this many bytes of entries. After a crash, it applies at most as many again.";
         explicit_founding = "raft.explicit_founding", Switch, 0, 0 => 1,
             "Lets a node with an empty data directory create a cluster only after `quipu init`. Without it, a sole founder that has lost its disk can create a second cluster. Set it in production.";
+        rejoin_after_removal = "raft.rejoin_after_removal", Switch, 0, 0 => 1,
+            "After its removal from the cluster, the node DELETES its data at its next start, and waits until `quipu node resume` lets it join again. For orchestrators, which restart a removed node and keep its volume. Needs join.";
         max_batch_bytes = "log.max_batch_bytes", Bytes, NodeConfig::DEFAULT_BATCH_BYTES as u64, KIB => 64 * MIB,
             "Largest batch that an append may carry, for logs that are created without max_batch_bytes.";
         max_decompressed_bytes = "log.max_decompressed_bytes", Bytes, 128 * MIB, KIB => GIB,
@@ -184,8 +186,6 @@ settings! {
             "Amount of stored data to read per second in search of damage; 0 disables the search. Each read counts as at least 16 KiB.";
         scrub_interval_ms = "storage.scrub_interval_ms", Milliseconds, ms(NodeConfig::SCRUB_INTERVAL), 1_000 => 31_536_000_000_u64,
             "Minimum time between the starts of two searches through all stored data.";
-        replaces_lost_disk = "storage.replaces_lost_disk", Switch, 0, 0 => 1,
-            "Confirms that this node's former data directory is lost. With an empty one, the node can then rejoin even while another node's lost directory is still being replaced, or at another address although a log is lost with it.";
         archive_cache_bytes = "archive.cache_bytes", Bytes, ArchiveOptions::CACHE_BYTES, KIB => 1024 * GIB,
             "Memory for records that were read from compacted logs and from the object store. Allow 32 MiB for each reader of the store.";
         archive_max_keys = "archive.max_keys", Count, ArchiveOptions::MAX_KEYS as u64, 1 => 1_000_000_000,
@@ -257,7 +257,7 @@ settings! {
         capacity_bytes = "storage.capacity_bytes", Bytes, 0, 0 => 1024 * GIB,
             "Size that the node assumes for its disk, to rehearse a full one. 0 for that of the file system.";
         http_connections = "server.http_connections", Count, 64, 1 => 4_096,
-            "Maximum number of open HTTP connections. Further ones are closed at once.";
+            "Maximum number of HTTP requests in progress, apart from probes. As many further connections may wait for their requests.";
         http_connection_ms = "server.http_connection_ms", Milliseconds, 10_000, 100 => 60_000,
             "Maximum duration of an HTTP connection, from its start to the last byte of its only answer.";
         append_stream_appends = "server.append_stream_appends", Count, 4_096, 1 => 65_536,

@@ -181,6 +181,7 @@ calls! {
     v1::placement_server::Placement {
         describe_placement(v1::DescribePlacementRequest) -> v1::DescribePlacementResponse;
         change_node(v1::ChangeNodeRequest) -> v1::PlacementChanged;
+        confirm_disk_loss(v1::ConfirmDiskLossRequest) -> v1::ConfirmDiskLossResponse;
         may_stop(v1::MayStopRequest) -> v1::MayStopResponse;
         move_log(v1::MoveLogRequest) -> v1::PlacementChanged;
         cancel_move(v1::CancelMoveRequest) -> v1::PlacementChanged;
@@ -202,6 +203,7 @@ calls! {
 calls! {
     v1::operator_server::Operator {
         change_log_filter(v1::ChangeLogFilterRequest) -> v1::ChangeLogFilterResponse;
+        create_cluster(v1::CreateClusterRequest) -> v1::CreateClusterResponse;
     }
 }
 

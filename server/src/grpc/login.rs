@@ -13,7 +13,6 @@ use http_body_util::Limited;
 use quipu_node::WakeLane;
 use quipu_protocol::access::Action;
 use quipu_protocol::environment::BoxFuture;
-use quipu_protocol::transport::CertifiedNode;
 use quipu_protocol::v1;
 use tonic::Status;
 use tonic::body::Body;
@@ -141,7 +140,7 @@ async fn identify(security: Arc<Security>, head: &mut http::request::Parts) -> R
         caller.authorize(&Need::Node).await?;
     }
     if let Some(node) = caller.node() {
-        head.extensions.insert(CertifiedNode(node));
+        head.extensions.insert(node);
     }
     // A single request is loaded into memory before its permission is checked, so only callers that may write get the
     // large limit. The append stream is exempt, because its permission is checked before it is read.

@@ -42,7 +42,8 @@ use parking_lot::Mutex;
 use quipu_node::RaftNode;
 use quipu_protocol::access::{Certificate, Subject};
 use quipu_protocol::environment::{Clock, Environment, Task};
-use quipu_protocol::{NodeId, UserName, v1};
+use quipu_protocol::transport::CertifiedNode;
+use quipu_protocol::{UserName, v1};
 use quipu_storage::Disk;
 
 use crate::config::ServerConfig;
@@ -92,7 +93,7 @@ pub(crate) enum Principal {
     /// permissions, as before the cluster was secured.
     Plaintext,
     /// A node, which may make calls between nodes, and append to the audit log.
-    Node(NodeId),
+    Node(CertifiedNode),
     /// A user.
     User(UserName),
 }
@@ -100,7 +101,8 @@ pub(crate) enum Principal {
 impl Principal {
     fn of(certificate: &Certificate) -> Self {
         match &certificate.subject {
-            Subject::Node(node) => Self::Node(*node),
+            Subject::Node(node) => Self::Node(CertifiedNode::One(*node)),
+            Subject::AnyNode => Self::Node(CertifiedNode::Any),
             Subject::User(user) => Self::User(user.clone()),
         }
     }

@@ -89,7 +89,8 @@ pub(crate) fn secure(
         (None, None) => return Ok(None),
     };
     let found = tls.own().map(|own| own.certificate.subject);
-    if found != Some(Subject::Node(config.node())) {
+    let is_its_own = found.as_ref().and_then(Subject::as_node).is_some_and(|node| node.covers(config.node()));
+    if !is_its_own {
         return Err(SecurityError::NotItsOwn { node: config.node(), found });
     }
     let connections = Arc::new(Connections::new(tls, files, Arc::clone(&environment.clock), settings));
@@ -144,9 +145,8 @@ impl NodeTls {
     /// Logs in the node at the other end of a new connection, so that the connection is closed when that login ends.
     fn watched(&self, Handshake { connection, peer }: Handshake) -> io::Result<Handshake> {
         // The caller refuses every peer that is no node.
-        let PeerIdentity::Certified(Certificate { subject: Subject::Node(node), .. }) = peer else {
-            return Ok(Handshake { connection, peer });
-        };
+        let PeerIdentity::Certified(certificate) = &peer else { return Ok(Handshake { connection, peer }) };
+        let Some(node) = certificate.subject.as_node() else { return Ok(Handshake { connection, peer }) };
         let registration = self.connections.register_outbound();
         registration.client.peer.get_or_init(|| peer.clone());
         match self.connections.log_in(&registration.client, Login { principal: Principal::Node(node), secret: None }) {

@@ -20,7 +20,6 @@ pub(super) fn node_config(config: &ServerConfig) -> NodeConfig {
             join: config.join().map(ToOwned::to_owned),
             zone: config.zone().unwrap_or_default().to_owned(),
             kafka_endpoints: Vec::new(),
-            replaces_disk: settings.replaces_lost_disk == 1,
             founding_delay: Duration::from_millis(settings.founding_delay_ms),
             needs_permit: settings.explicit_founding == 1,
             relays_connections: settings.relay_connections == 1,

@@ -18,3 +18,10 @@ pub(super) async fn change_log_filter(
     let before = log_filter.change(&request.filter).map_err(|error| v1::Error::invalid_argument("filter", error))?;
     Ok(v1::ChangeLogFilterResponse { before, now: request.filter })
 }
+
+pub(super) async fn create_cluster(
+    permit: &Permit,
+    request: v1::CreateClusterRequest,
+) -> Result<v1::CreateClusterResponse, v1::Error> {
+    permit.node().create_cluster(request.nodes).await
+}

@@ -319,6 +319,8 @@ permissions! {
     placement::change_node(v1::ChangeNodeRequest) -> v1::PlacementChanged =
         |request| Rule::from(Need::Manage)
             .urgent(format!("node {}: {:?}, successor {}", request.node, request.phase(), request.successor));
+    placement::confirm_disk_loss(v1::ConfirmDiskLossRequest) -> v1::ConfirmDiskLossResponse =
+        |request| Rule::from(Need::Manage).urgent(format!("node {}, disk {:x}", request.node, request.disk));
     placement::move_log(v1::MoveLogRequest) -> v1::PlacementChanged =
         |request| Rule::from(Need::Manage)
             .urgent(format!("{:.255} from node {} to node {}", request.log, request.from, request.to));
@@ -342,6 +344,8 @@ permissions! {
 
     operator::change_log_filter(v1::ChangeLogFilterRequest) -> v1::ChangeLogFilterResponse =
         |request| Rule::from(Need::Operate).urgent(request.filter.clone());
+    // Not audited, because a node without a cluster has no audit log. With one, the call changes nothing.
+    operator::create_cluster(v1::CreateClusterRequest) -> v1::CreateClusterResponse = |_| Need::Operate.into();
 
     access::create_user(v1::CreateUserRequest) -> v1::AccessChanged =
         |request| administer().audited(with_quotas(&request.user, request.quotas));

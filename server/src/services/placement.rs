@@ -1,7 +1,7 @@
 //! Drains and removals of nodes, moves of replicas, and transfers of leaderships.
 
 use quipu_node::{PlacementError, TransferError};
-use quipu_protocol::{LogId, LogName, NodeId, v1};
+use quipu_protocol::{Incarnation, LogId, LogName, NodeId, v1};
 use quipu_raft::BarrierError;
 
 use super::log::Log;
@@ -34,9 +34,19 @@ pub(super) async fn change_node(
 /// Returns the Raft groups that would lack a majority if the request's nodes stopped.
 pub(super) async fn may_stop(permit: &Permit, request: v1::MayStopRequest) -> Result<v1::MayStopResponse, v1::Error> {
     let nodes = request.nodes.into_iter().map(NodeId::new).collect();
-    let mut groups = permit.node().placement().may_stop(&nodes).await.map_err(of_placement_error)?;
-    groups.first.retain(|group| permit.caller().sees_group(&group.name));
-    Ok(v1::MayStopResponse { without_majority: Some(groups) })
+    let mut answer = permit.node().placement().may_stop(&nodes).await.map_err(of_placement_error)?;
+    for groups in [&mut answer.without_majority, &mut answer.interrupted].into_iter().flatten() {
+        groups.first.retain(|group| permit.caller().sees_group(&group.name));
+    }
+    Ok(answer)
+}
+
+pub(super) async fn confirm_disk_loss(
+    permit: &Permit,
+    request: v1::ConfirmDiskLossRequest,
+) -> Result<v1::ConfirmDiskLossResponse, v1::Error> {
+    let disk = (request.disk != 0).then(|| Incarnation::new(request.disk));
+    permit.node().confirm_disk_loss(NodeId::new(request.node), disk).await.map_err(of_placement_error)
 }
 
 pub(super) async fn move_log(permit: &Permit, request: v1::MoveLogRequest) -> Result<v1::PlacementChanged, v1::Error> {

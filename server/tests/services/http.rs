@@ -255,25 +255,38 @@ async fn requests_beyond_the_limits_are_refused_or_cut_off() {
 }
 
 #[tokio::test]
-async fn connections_beyond_the_limit_are_closed_at_once() {
-    let settings = [("server.http_connections", 1), ("server.http_connection_ms", 60_000)];
+async fn idle_connections_make_room_for_a_probe() {
+    let settings = [("server.http_connections", 4), ("server.http_connection_ms", 60_000)];
     let node = Node::start_as(config_with(1, &settings)).await;
-    let mut first = within(node.environment.network.connect("http:1")).await.expect("is accepted");
-    within(async {
-        // Until the first one has been seen, there is room.
-        while !answer(&node.environment, "GET /healthz HTTP/1.1\r\nhost: node\r\n\r\n").await.is_empty() {}
-    })
-    .await;
-    within(first.write_all(b"GET /healthz HTTP/1.1\r\nhost: node\r\n\r\n")).await.expect("is open");
-    let mut answered = String::new();
-    within(first.read_to_string(&mut answered)).await.expect("is answered");
-    assert!(answered.starts_with("HTTP/1.1 200 "), "{answered}");
-    // And then there is room again.
-    within(async { while get_or_nothing(&node.environment).await.is_empty() {} }).await;
+    let mut idle = Vec::new();
+    for _ in 0..70 {
+        idle.push(within(node.environment.network.connect("http:1")).await.expect("is accepted"));
+    }
+    assert_eq!(get(&node.environment, "/healthz").await.0, 200);
+    let unread = within(idle[0].read_to_end(&mut Vec::new())).await;
+    assert_eq!(unread.expect("the oldest one is closed"), 0);
 }
 
-async fn get_or_nothing(environment: &Environment) -> String {
-    answer(environment, "GET /readyz HTTP/1.1\r\nhost: node\r\n\r\n").await
+#[tokio::test]
+async fn slow_pages_take_all_places_and_none_from_the_probes() {
+    let settings = [("server.http_connections", 2), ("server.http_connection_ms", 60_000)];
+    let node = Node::start_as(config_with(1, &settings)).await;
+    let (begun, mut has_begun) = tokio::sync::mpsc::unbounded_channel();
+    node.server.mount(Arc::new(move |_request| {
+        begun.send(()).expect("the test listens");
+        Box::pin(std::future::pending())
+    }));
+    let mut browsers = Vec::new();
+    for _ in 0..2 {
+        let mut browser = within(node.environment.network.connect("http:1")).await.expect("is accepted");
+        browser.write_all(b"GET /slow HTTP/1.1\r\nhost: node\r\n\r\n").await.expect("is open");
+        within(has_begun.recv()).await;
+        browsers.push(browser);
+    }
+
+    let (status, text) = get(&node.environment, "/slow").await;
+    assert!(status == 503 && text.contains("too many requests"), "{status}: {text}");
+    assert_eq!(get(&node.environment, "/healthz").await.0, 200);
 }
 
 #[tokio::test]

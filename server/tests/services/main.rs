@@ -8,6 +8,7 @@ mod cursors;
 mod holds;
 mod http;
 mod identity;
+mod joining;
 mod kafka;
 mod lifecycle;
 mod log_ids;

@@ -28,13 +28,13 @@ use twox_hash::XxHash3_64;
 use crate::disk::{ALIGNMENT, Disk, read_whole_file, write_whole_file};
 
 /// The version of the formats that this build writes and reads, in data directories and between nodes.
-pub const FORMAT_VERSION: u32 = 15;
+pub const FORMAT_VERSION: u32 = 16;
 
 /// The file's path in the data directory.
 pub const IDENTITY_FILE: &str = "IDENTITY";
 
-/// Name of the file that allows a node with `raft.explicit_founding` to create a cluster. Its content does not count.
-pub const FOUNDING_PERMIT_FILE: &str = "MAY_FOUND_CLUSTER";
+/// Name of the file that marks a directory which was emptied after its node's removal. Its content does not count.
+pub const EMPTIED_FILE: &str = "EMPTIED_AFTER_REMOVAL";
 
 /// Maximum size of an identity, in bytes: enough for some thousand peers.
 pub const MAX_IDENTITY_BYTES: usize = 1024 * 1024;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quipu_sdk::{Client, ClientConfig, LogConfig, LogName, system};
-use quipu_tests::{Cluster, Command, eventually, within};
+use quipu_tests::{Cluster, eventually, within};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn log_with_the_default_number_of_replicas_grows_with_its_cluster() {
@@ -74,11 +74,11 @@ async fn node_with_explicit_founding_creates_one_cluster_and_none_after_the_loss
     node.start();
     waits_and_says_why().await;
 
-    let flags = node.arguments().iter().skip(1).cloned();
-    let init = || Command::new(["init".into()].into_iter().chain(flags.clone()));
+    let init = || cluster.quipu(["init"]);
     init().succeeds().await;
     node.serves().await;
     init().is_refused().await.mentions("has a cluster already");
+    cluster.quipu(["init", "--allow-existing"]).succeeds().await;
     cluster.create("orders").await;
     node.kill().start().serves().await;
 

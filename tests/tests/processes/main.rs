@@ -37,6 +37,7 @@ mod moves;
 mod network;
 mod nodes;
 mod operating;
+mod orchestrators;
 mod overload;
 mod postgres;
 mod power;

@@ -177,7 +177,7 @@ async fn empty_node_with_an_address_to_join_creates_no_cluster() {
     let joining = cluster.node(2).start();
     eventually("node 2 waits", async || {
         let said = joining.log_tail();
-        if said.contains("the node to join at") { Ok(()) } else { Err(said) }
+        if said.contains("no other node at") { Ok(()) } else { Err(said) }
     })
     .await;
     start(&cluster, &[1]).await;
@@ -219,7 +219,7 @@ async fn mistyped_number_does_not_displace_a_stopped_node_with_an_only_replica()
     mistyped.replace_argument("--join", cluster.node(home % 3 + 1).address()).start();
     eventually("it is refused", async || {
         let said = mistyped.log_tail();
-        if said.contains("orders is lost without its data directory") { Ok(()) } else { Err(said) }
+        if said.contains("orders has no majority without the one") { Ok(()) } else { Err(said) }
     })
     .await;
     start(&cluster, &[home]).await;
@@ -239,8 +239,8 @@ async fn lost_logs_are_named_and_keep_no_other_log_on_a_drained_node() {
     }
     assert!(lost.len() > 8, "more than move at a time: {lost:?}");
     cluster.create("orders").await;
-    cluster.node(2).kill().erase_data();
-    start(&cluster, &[2, 4]).await;
+    cluster.confirm_loss(cluster.node(2).kill().erase_data().start()).await;
+    start(&cluster, &[4]).await;
     cluster.quipu(["node", "drain", "2", "--no-wait"]).succeeds().await;
     comes_to_list(&cluster, "it is lost").await;
     crate::balance::comes_to_be_on(&cluster, "orders", &[1, 3, 4]).await;

@@ -198,7 +198,7 @@ async fn lost_logs_are_named_and_block_neither_readiness_nor_the_next_replacemen
     }
     let pair = pair.expect("the replicas are spread evenly");
 
-    replaced.kill().erase_data().start().serves().await;
+    cluster.confirm_loss(replaced.kill().erase_data().start()).await;
     let early = cluster.quipu(["read", "single", "--local", "--timeout", "1"]).run().await;
     assert_ne!(early.code(), Some(0), "a lost log is not an empty one: {early}");
     is_ready_in_every_way(&cluster, replaced).await;
@@ -214,7 +214,8 @@ async fn lost_logs_are_named_and_block_neither_readiness_nor_the_next_replacemen
     cluster.quipu(["read", pair, "--local"]).succeeds().await.prints("tea\n");
 
     let next = cluster.node(replaced.id().get() % 3 + 1);
-    is_ready_in_every_way(&cluster, next.kill().erase_data().start()).await;
+    cluster.confirm_loss(next.kill().erase_data().start()).await;
+    is_ready_in_every_way(&cluster, next).await;
     cluster.each_replica_reads("orders").await.holds(&ledger);
     for log in ["single", "pair-1", "pair-2"] {
         cluster.quipu(["log", "delete", log, "--yes"]).succeeds().await;

@@ -297,7 +297,7 @@ async fn directory_in_the_middle_of_its_resync_is_recovered_only_with_a_further_
     };
     cluster.quipu(["append", &stuck]).input("x\n").succeeds().await;
     let gone = [cluster.replica_of("orders", one).await].into();
-    one.kill().erase_data().start();
+    cluster.confirm_loss(one.kill().erase_data().start()).await;
     cluster.is_whole("orders", 3, &gone).await;
     cluster.kill_all();
 

@@ -36,7 +36,7 @@ async fn lost_partition_is_replaced_by_an_empty_one_and_the_others_stay() {
         cluster.quipu(["append", log]).input(log).succeeds().await;
     }
     let node = cluster.describe("single/0").await.replicas[0].node;
-    cluster.node(node.get()).kill().erase_data().start().serves().await;
+    cluster.confirm_loss(cluster.node(node.get()).kill().erase_data().start()).await;
     eventually("the partition is lost", async || match cluster.describe("single/0").await.replicas[0].state {
         ReplicaState::Lost => Ok(()),
         state => Err(format!("{state:?}")),

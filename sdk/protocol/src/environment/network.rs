@@ -17,6 +17,12 @@ pub trait Network: Send + Sync + 'static {
     /// Connects to `address`. Has no deadline of its own: the caller sets one.
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Connection>>>;
 
+    /// Returns the addresses for which the name in `address` stands now, each as `host:port`. The default is for
+    /// networks in which each name has one address: it returns `address` itself.
+    fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Vec<String>>> {
+        Box::pin(std::future::ready(Ok(vec![address.to_owned()])))
+    }
+
     /// Listens on `address`. Port 0 selects a free one.
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>>;
 }

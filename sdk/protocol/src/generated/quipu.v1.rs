@@ -4421,6 +4421,66 @@ pub struct StatusResponse {
     /// Groups that would have no majority after the loss of one zone.
     #[prost(message, optional, tag = "133")]
     pub zone_risks: ::core::option::Option<GroupProblems>,
+    /// Nodes with an empty data directory that cannot join without an operator, sorted by id.
+    #[prost(message, repeated, tag = "134")]
+    pub waiting_nodes: ::prost::alloc::vec::Vec<WaitingNode>,
+}
+/// A node with an empty data directory that asks to join, and is refused until an operator acts.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WaitingNode {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
+    /// Random number of the empty data directory.
+    #[prost(uint64, tag = "3")]
+    pub disk: u64,
+    #[prost(enumeration = "waiting_node::Need", tag = "4")]
+    pub need: i32,
+}
+/// Nested message and enum types in `WaitingNode`.
+pub mod waiting_node {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Need {
+        Unspecified = 0,
+        /// A log depends on the node's former data directory. See Placement.ConfirmDiskLoss.
+        Confirmation = 1,
+        /// The node was removed. Placement.ChangeNode with the phase ACTIVE lets it return.
+        Resumption = 2,
+    }
+    impl Need {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "NEED_UNSPECIFIED",
+                Self::Confirmation => "NEED_CONFIRMATION",
+                Self::Resumption => "NEED_RESUMPTION",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "NEED_UNSPECIFIED" => Some(Self::Unspecified),
+                "NEED_CONFIRMATION" => Some(Self::Confirmation),
+                "NEED_RESUMPTION" => Some(Self::Resumption),
+                _ => None,
+            }
+        }
+    }
 }
 /// A replica that is moved, added or dropped. A group has one move at a time.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5055,6 +5115,25 @@ pub struct ChangeLogFilterResponse {
     #[prost(string, tag = "2")]
     pub now: ::prost::alloc::string::String,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateClusterRequest {
+    /// For a node that is configured with an address to join: the nodes 1 to this number create the cluster,
+    /// from 1 to 128. For a node with a list of peers: 0.
+    #[prost(uint32, tag = "1")]
+    pub nodes: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateClusterResponse {
+    /// 0 while the node has no cluster.
+    #[prost(uint64, tag = "1")]
+    pub cluster_id: u64,
+    /// True if the node had its cluster before this call.
+    #[prost(bool, tag = "2")]
+    pub existed: bool,
+    /// Text for operators while it has none.
+    #[prost(string, tag = "3")]
+    pub waits_for: ::prost::alloc::string::String,
+}
 /// The client of `Operator`.
 pub mod operator_client {
     use crate::grpc;
@@ -5085,6 +5164,20 @@ pub mod operator_client {
             }
             call(&mut self.0, request.into_request())
         }
+        /// Permits a node without a cluster to create one. The permit ends after a few seconds, so repeat
+        /// the call until it returns a cluster. A node whose peers have a cluster joins that one instead.
+        pub fn create_cluster(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateClusterRequest>,
+        ) -> grpc::Answer<'_, super::CreateClusterResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::CreateClusterRequest>,
+            ) -> grpc::Answer<'_, super::CreateClusterResponse> {
+                client.unary("/quipu.v1.Operator/CreateCluster", request)
+            }
+            call(&mut self.0, request.into_request())
+        }
     }
 }
 /// The server of `Operator`.
@@ -5102,6 +5195,14 @@ pub mod operator_server {
                 tonic::Response<super::ChangeLogFilterResponse>,
                 tonic::Status,
             >,
+        > + Send;
+        /// Permits a node without a cluster to create one. The permit ends after a few seconds, so repeat
+        /// the call until it returns a cluster. A node whose peers have a cluster joins that one instead.
+        fn create_cluster(
+            &self,
+            request: tonic::Request<super::CreateClusterRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::CreateClusterResponse>, tonic::Status>,
         > + Send;
     }
     /// Passes calls to an implementation of [`Operator`].
@@ -5168,6 +5269,13 @@ pub mod operator_server {
                             ),
                         )
                 }
+                "/quipu.v1.Operator/CreateCluster" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.create_cluster(request)),
+                        )
+                }
                 _ => exchange.unimplemented(),
             }
         }
@@ -5197,6 +5305,9 @@ pub struct DescribePlacementResponse {
     /// With all fields set.
     #[prost(message, optional, tag = "6")]
     pub policy: ::core::option::Option<PlacementPolicy>,
+    /// Nodes that were removed, and have not returned. Sorted.
+    #[prost(uint64, repeated, tag = "7")]
+    pub removed_nodes: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NodePlacement {
@@ -5232,7 +5343,8 @@ pub struct NodePlacement {
 pub struct ChangeNodeRequest {
     #[prost(uint64, tag = "1")]
     pub node: u64,
-    /// Any but DRAINED. Refused if no other node can take one of the node's replicas.
+    /// Any but DRAINED. Refused if no other node can take one of the node's replicas. ACTIVE also lets a
+    /// removed node return, once it has emptied its data directory.
     #[prost(enumeration = "NodePhase", tag = "2")]
     pub phase: i32,
     /// An active node that is preferred for its replicas; 0 for none.
@@ -5245,6 +5357,24 @@ pub struct PlacementChanged {
     #[prost(bool, tag = "1")]
     pub changed: bool,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConfirmDiskLossRequest {
+    /// A node that waits with an empty data directory. See WaitingNode.
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    /// Number of that directory, from an earlier response. 0 changes nothing, and only returns the response.
+    #[prost(uint64, tag = "2")]
+    pub disk: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ConfirmDiskLossResponse {
+    /// Random number of the empty data directory.
+    #[prost(uint64, tag = "1")]
+    pub disk: u64,
+    /// Logs that are lost with the former one. Empty if the request has been carried out before.
+    #[prost(message, optional, tag = "2")]
+    pub lost: ::core::option::Option<GroupProblems>,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MayStopRequest {
     /// At least one.
@@ -5256,6 +5386,10 @@ pub struct MayStopResponse {
     /// Groups with a replica on one of the nodes that would have no majority. None means yes.
     #[prost(message, optional, tag = "1")]
     pub without_majority: ::core::option::Option<GroupProblems>,
+    /// Groups that would have no majority either, but are meant to have only one or two replicas. They do
+    /// not count for the answer, because no wait would help them.
+    #[prost(message, optional, tag = "2")]
+    pub interrupted: ::core::option::Option<GroupProblems>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MoveLogRequest {
@@ -5488,6 +5622,19 @@ pub mod placement_client {
             }
             call(&mut self.0, request.into_request())
         }
+        /// Lets a waiting node replace its former data directory, and gives up the logs that depend on that.
+        pub fn confirm_disk_loss(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ConfirmDiskLossRequest>,
+        ) -> grpc::Answer<'_, super::ConfirmDiskLossResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::ConfirmDiskLossRequest>,
+            ) -> grpc::Answer<'_, super::ConfirmDiskLossResponse> {
+                client.unary("/quipu.v1.Placement/ConfirmDiskLoss", request)
+            }
+            call(&mut self.0, request.into_request())
+        }
         /// Tells which groups would lose their majority if nodes were stopped now. Changes nothing.
         pub fn may_stop(
             &mut self,
@@ -5604,6 +5751,16 @@ pub mod placement_server {
             request: tonic::Request<super::ChangeNodeRequest>,
         ) -> impl Future<
             Output = Result<tonic::Response<super::PlacementChanged>, tonic::Status>,
+        > + Send;
+        /// Lets a waiting node replace its former data directory, and gives up the logs that depend on that.
+        fn confirm_disk_loss(
+            &self,
+            request: tonic::Request<super::ConfirmDiskLossRequest>,
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::ConfirmDiskLossResponse>,
+                tonic::Status,
+            >,
         > + Send;
         /// Tells which groups would lose their majority if nodes were stopped now. Changes nothing.
         fn may_stop(
@@ -5725,6 +5882,15 @@ pub mod placement_server {
                         .unary(
                             service,
                             |service, request| Box::pin(service.change_node(request)),
+                        )
+                }
+                "/quipu.v1.Placement/ConfirmDiskLoss" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(
+                                service.confirm_disk_loss(request),
+                            ),
                         )
                 }
                 "/quipu.v1.Placement/MayStop" => {

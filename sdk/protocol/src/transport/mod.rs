@@ -16,17 +16,13 @@ use tonic::Status;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use crate::NodeId;
-use crate::access::{Certificate, Subject};
 use crate::environment::{Connection, Environment, Handshake, PeerIdentity};
 
+pub use crate::certificate::CertifiedNode;
 pub use accepted::{Incoming, closed_when, incoming};
 
 /// Metadata key of the cluster that a call is for, as a decimal number.
 pub const CLUSTER_ID: &str = "quipu-cluster-id";
-
-/// Extension of a request between nodes: the node in the caller's certificate. Missing without TLS.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CertifiedNode(pub NodeId);
 
 /// Maximum size of a flow-control window in HTTP/2, bytes.
 pub const MAX_WINDOW_BYTES: u32 = (1 << 31) - 1;
@@ -131,12 +127,13 @@ pub async fn secure(
     let found = match peer {
         // A handshake yields plaintext only if this node has `security.allow_plaintext`, so that it is accepted here.
         PeerIdentity::Plaintext => return Ok(connection),
-        PeerIdentity::Certified(Certificate { subject: Subject::Node(found), .. })
-            if node.is_none_or(|expected| expected == found) =>
-        {
-            return Ok(connection);
+        PeerIdentity::Certified(certificate) => {
+            let is_expected = |found: CertifiedNode| node.is_none_or(|expected| found.covers(expected));
+            if certificate.subject.as_node().is_some_and(is_expected) {
+                return Ok(connection);
+            }
+            format!("the certificate of {}", certificate.subject)
         }
-        PeerIdentity::Certified(certificate) => format!("the certificate of {}", certificate.subject),
         PeerIdentity::Anonymous => "no certificate".to_owned(),
     };
     let expected = node.map_or("a node".to_owned(), |node| format!("node {node}"));

@@ -134,7 +134,7 @@ impl Authority {
         parameters.use_authority_key_identifier_extension = true;
         parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        if let Subject::Node(_) = subject {
+        if subject.as_node().is_some() {
             parameters.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
             for host in hosts.iter().filter(|host| *host != NODE_NAME) {
                 parameters.subject_alt_names.push(alternative_name(host)?);

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_protocol::Timestamp;
-use quipu_protocol::access::Subject;
 use quipu_protocol::environment::{Clock, HttpVersion, OwnCertificate};
 use rustls::client::danger::ServerCertVerifier as _;
 use rustls::client::{Resumption, WebPkiServerVerifier};
@@ -106,7 +105,7 @@ impl Trust {
         let intermediates = &chain[1..];
         let refused = |error: rustls::Error| diagnosis::of_own_chain(&error, chain, &self.authorities);
         self.of_clients.verify_client_cert(first, intermediates, now(clock)).map_err(refused)?;
-        if let Subject::Node(_) = certificate.subject {
+        if certificate.subject.as_node().is_some() {
             self.of_servers.verify_server_cert(first, intermediates, &node_name(), &[], now(clock)).map_err(refused)?;
         }
         Ok(OwnCertificate { certificate, authority_expires_at: self.end_of_authorities(chain)? })

@@ -117,7 +117,8 @@ pub(super) fn private_key(pem: &str) -> Result<PrivateKeyDer<'static>, TlsError>
 pub(super) fn certificate(chain: &[CertificateDer<'_>]) -> Result<Certificate, TlsError> {
     let (first, rest) = chain.split_first().ok_or_else(|| TlsError::invalid(CERTIFICATE_FILE, "it is empty"))?;
     let CertificateInfo { subject, key, expires_at, der, .. } = CertificateInfo::of(CERTIFICATE_FILE, first)?;
-    let reason = "expected one URI quipu://node/NUMBER or quipu://user/NAME among the subject alternative names";
+    let reason = "expected one URI quipu://node/NUMBER or quipu://user/NAME among the subject alternative names. A \
+                  certificate that all nodes share has the DNS name node.quipu.internal, and no such URI";
     let subject = subject.ok_or_else(|| TlsError::invalid(CERTIFICATE_FILE, reason))?;
     let chain = iter::once(der).chain(rest.iter().map(|der| Bytes::copy_from_slice(der))).collect();
     Ok(Certificate { subject, key, expires_at, chain })
@@ -141,7 +142,11 @@ impl CertificateInfo {
                 _ => {}
             }
         }
-        let subject = if subjects.len() == 1 { subjects.remove(0) } else { None };
+        let subject = match subjects.len() {
+            0 => subject_of_hosts(&hosts),
+            1 => subjects.remove(0),
+            _ => None,
+        };
         let time = |time: x509_parser::time::ASN1Time| Timestamp::new(time.timestamp().saturating_mul(1_000));
         Ok(Self {
             subject,
@@ -162,6 +167,16 @@ impl CertificateInfo {
         use base64::Engine as _;
         let lines = self.der.chunks(48).map(|line| base64::engine::general_purpose::STANDARD.encode(line) + "\n");
         format!("-----BEGIN CERTIFICATE-----\n{}-----END CERTIFICATE-----\n", lines.collect::<String>())
+    }
+}
+
+/// Returns the subject of a certificate without a URI, if exactly one of its `hosts` stands for one.
+fn subject_of_hosts(hosts: &[String]) -> Option<Subject> {
+    let has = |name: &str| hosts.iter().any(|host| host == name);
+    match (has(super::NODE_NAME), has(super::ADMIN_NAME)) {
+        (true, false) => Some(Subject::AnyNode),
+        (false, true) => Some(Subject::User(quipu_protocol::UserName::admin())),
+        _ => None,
     }
 }
 

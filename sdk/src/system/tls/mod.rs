@@ -41,7 +41,13 @@ pub const CERTIFICATE_FILE: &str = "tls.crt";
 pub const KEY_FILE: &str = "tls.key";
 
 /// DNS name in the certificate of every node. Clients verify it instead of the node's address.
+///
+/// A certificate that has this name, and no URI of a subject, is valid for [any node](quipu_protocol::access::Subject::AnyNode).
 pub const NODE_NAME: &str = "node.quipu.internal";
+
+/// DNS name that makes a certificate without a URI of a subject that of the built-in administrator. Some issuers, such
+/// as Helm, cannot write URIs.
+pub const ADMIN_NAME: &str = "admin.quipu.internal";
 
 /// Reason why certificates cannot be used or issued. Never contains a key.
 #[derive(Debug, thiserror::Error)]

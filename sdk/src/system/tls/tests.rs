@@ -140,3 +140,22 @@ fn public_key_with_other_bytes_than_in_its_certificate_is_not_signed() {
         ours.sign(&NODE, &[], &padded, valid()).expect_err("would have another id");
     }
 }
+
+#[test]
+fn certificate_without_a_uri_is_identified_by_a_reserved_dns_name() {
+    let subject_of = |names: &[&str]| {
+        let names: Vec<String> = names.iter().map(ToString::to_string).collect();
+        let key = rcgen::KeyPair::generate().expect("a key");
+        let certificate = rcgen::CertificateParams::new(names).expect("names").self_signed(&key).expect("is signed");
+        inspect(&certificate.pem()).expect("a certificate").remove(0).subject
+    };
+    assert_eq!(subject_of(&["*.quipu.prod.svc", NODE_NAME]), Some(Subject::AnyNode));
+    assert_eq!(subject_of(&[ADMIN_NAME]), Some(Subject::User(quipu_protocol::UserName::admin())));
+    for names in [&["*.quipu.prod.svc"][..], &["*.quipu.internal"], &[NODE_NAME, ADMIN_NAME]] {
+        assert_eq!(subject_of(names), None, "{names:?}");
+    }
+
+    // A node that chooses the hosts of its own certificate cannot become the administrator.
+    let issued = authority().issue(&NODE, &[ADMIN_NAME.to_owned()], valid()).expect("a certificate");
+    assert_eq!(inspect(&issued.certificate).expect("a certificate")[0].subject, Some(NODE));
+}

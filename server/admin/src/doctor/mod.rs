@@ -8,6 +8,7 @@
 mod data;
 mod finding;
 mod listeners;
+mod members;
 mod nodes;
 mod site;
 mod survey;
@@ -21,6 +22,7 @@ pub use self::survey::{Scope, Survey};
 /// Returns the findings of all checks, the most severe first.
 pub fn findings(survey: &Survey, site: &Site) -> Vec<Finding> {
     let mut findings = nodes::check(survey, site);
+    findings.extend(members::check(survey));
     findings.extend(listeners::check(survey, site));
     findings.extend(data::check(survey));
     // A missing majority comes first among the problems, because it stops appends.

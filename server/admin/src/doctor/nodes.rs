@@ -59,6 +59,10 @@ pub(super) fn check(survey: &Survey, site: &Site) -> Vec<Finding> {
 
 /// Reports a node that is down, with the cause that the survey has found.
 fn outage(node @ NodeStatus { id, address, .. }: &NodeStatus, survey: &Survey, site: &Site) -> Option<Finding> {
+    if survey.status.waiting_nodes.iter().any(|waiting| waiting.id == *id) {
+        // The check of the members reports it, with its cause.
+        return None;
+    }
     let restart = filled(&site.restart_command, node);
     Some(match survey.outages.get(id)? {
         Outage::NotJoined => Problem.of("missing-node", id, format!("node {id} has not joined the cluster")).advice(

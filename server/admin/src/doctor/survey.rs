@@ -10,9 +10,9 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use quipu_sdk::{
-    Client, ClusterStatus, ConsumerGroupSummary, Environment, GroupSummary, InspectedNode, LogContent, LogId, LogQuery,
-    LogSelection, LogSummary, NodeId, NodePlacement, NodeState, NodeStatus, Timestamp, TransactionDescription,
-    UserDescription,
+    Client, ClusterStatus, ConsumerGroupSummary, Environment, GroupProblems, GroupSummary, InspectedNode, LogContent,
+    LogId, LogQuery, LogSelection, LogSummary, NodeId, NodePlacement, NodeState, NodeStatus, Timestamp,
+    TransactionDescription, UserDescription,
 };
 use tokio::io::AsyncReadExt as _;
 
@@ -42,6 +42,8 @@ pub struct Survey {
     pub status: ClusterStatus,
     /// Zone and number of leaders of each node. Empty if the catalog has no majority, or if the request has failed.
     pub placement: Vec<NodePlacement>,
+    /// Groups that need a move which cannot begin now.
+    pub(super) blocked: GroupProblems,
     /// Settings and activity of the last hour, for each node that has answered.
     pub nodes: BTreeMap<NodeId, InspectedNode>,
     /// Cause of the outage of each node that is down.
@@ -196,6 +198,7 @@ impl Survey {
         Ok(Self {
             unreachable_listeners: nodes.keys().zip(probed).filter_map(|(id, errors)| Some((*id, errors?))).collect(),
             now: environment.clock.wall(),
+            blocked: placement.as_ref().map(|placement| placement.blocked.clone()).unwrap_or_default(),
             placement: placement.map(|placement| placement.nodes).unwrap_or_default(),
             nodes,
             outages: down.iter().map(|node| node.id).zip(outages).collect(),

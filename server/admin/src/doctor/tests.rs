@@ -52,6 +52,7 @@ fn healthy() -> Survey {
         nodes: status.nodes.iter().map(|node| (node.id, facts.clone())).collect(),
         status,
         placement: none(),
+        blocked: none(),
         outages: none(),
         unreachable_listeners: none(),
         logs: [(log.id, (log, changed!(LogContent::default(), bytes = 10, age = Duration::from_secs(86_400))))].into(),

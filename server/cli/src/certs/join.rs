@@ -195,7 +195,9 @@ pub(super) async fn redeem(
 ) -> Result<(), Failure> {
     let directory = Directory::of_holder(out)?;
     let authorities = token.authorities_pem();
-    if let Some(other) = directory.certificate().filter(|former| !matches!(former.subject, Some(Subject::Node(_)))) {
+    if let Some(other) =
+        directory.certificate().filter(|former| !matches!(former.subject, Some(Subject::Node(_) | Subject::AnyNode)))
+    {
         return Err(occupied(out, &other));
     }
     directory.check_writable(&authorities)?;

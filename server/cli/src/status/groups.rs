@@ -24,6 +24,7 @@ pub(super) fn problems(status: &ClusterStatus) -> Vec<String> {
         lines.push("  save what is left with `quipu read LOG --local`, then `quipu log delete LOG`".to_owned());
     }
     lines.extend(listed("without a majority if one zone fails:".to_owned(), &status.zone_risks));
+    lines.extend(status.waiting_nodes.iter().map(quipu_admin::status::waiting));
     lines
 }
 

@@ -225,8 +225,13 @@ fn to_json(status: &ClusterStatus) -> Value {
         "zone_risks": groups::to_json(&status.zone_risks),
         "moves": Value::from_iter(status.moves.iter().map(crate::moves::to_json)),
         "recovered_from": status.recovered.map(|(from, _)| from.to_string()),
+        "waiting_nodes": (!status.waiting_nodes.is_empty()).then(|| Value::from_iter(status.waiting_nodes.iter().map(waiting_to_json))),
     });
-    output::without_nulls(json, &["recovered_from"])
+    output::without_nulls(json, &["recovered_from", "waiting_nodes"])
+}
+
+fn waiting_to_json(node: &quipu_sdk::WaitingNode) -> Value {
+    json!({ "id": node.id.get(), "address": node.address, "was_removed": node.was_removed })
 }
 
 /// Returns `node` as JSON. The keys `archive`, `disk`, `security`, `detours` and `probation` are omitted if they have no

@@ -4,7 +4,7 @@
 //!   IDENTITY names a cluster? ── yes ─▶ take part in it, unless its peers
 //!        │                              belong to another one (`cluster_check`)
 //!        ▼ no
-//!   an address to join? ─── yes ─▶ ask that node until it has a cluster, and join it
+//!   an address to join? ─── yes ─▶ ask its `seeds` until one has a cluster, or until a `permit` comes
 //!        ▼ no
 //!   ask every listed peer for its introduction
 //!        ├ one has a cluster, with this very disk as a founder ─▶ take part as a founder
@@ -29,8 +29,10 @@
 mod cluster_check;
 mod old_disk;
 mod permit;
+mod seeds;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use cluster_check::MERGE;
@@ -39,15 +41,21 @@ use quipu_formats::peer::{self, Founder, Introduction, JoinReply, Joined, Refusa
 use quipu_formats::stored;
 use quipu_protocol::{ClusterId, Incarnation, NodeId};
 use quipu_state::catalog::bootstrap_nodes;
+use quipu_storage::identity::EMPTIED_FILE;
+use seeds::Answer;
 
 use crate::context::NodeContext;
 use crate::errors::Fatal;
 
 pub(crate) use cluster_check::{check_caller, check_peer_clusters, wait_for_peer};
 pub(crate) use old_disk::{check_disk, check_not_refused, forget_refusal, watch_for_removal};
+pub(crate) use permit::create_on_request;
 
 /// Pause before the peers are asked again.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Pause before the next request while the node waits for an operator, which may take days.
+const OPERATOR_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A peer that does not answer within this time counts as silent.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
@@ -58,8 +66,8 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(6);
 /// Longest wait while the node's former disk still answers.
 const IN_USE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Number of rounds between two log messages about the wait.
-const ROUNDS_PER_MESSAGE: u64 = 50;
+/// Interval between two log messages about the wait.
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Incarnation and address of each node that creates the cluster.
 type Founders = BTreeMap<NodeId, (Incarnation, String)>;
@@ -69,8 +77,8 @@ type Founders = BTreeMap<NodeId, (Incarnation, String)>;
 enum Decision {
     /// Take part in this cluster as one of its founders.
     Create { cluster: ClusterId, founders: Founders },
-    /// Ask this node to be added to its cluster.
-    Join { via: NodeId },
+    /// Ask the node at this address to be added to its cluster.
+    Join { via: NodeId, address: String },
     /// Ask again. The reason says what is missing.
     Wait { reason: String },
     /// Ask again. The peers belong to several clusters, so an operator has to decide.
@@ -88,13 +96,17 @@ struct Inquiry {
 pub(crate) async fn find_cluster(context: &NodeContext) -> Result<(), Fatal> {
     create_or_join(context).await?;
     context.progress().report_no_cluster(None);
-    permit::withdraw(context);
+    if let Err(error) = context.disk().remove(EMPTIED_FILE)
+        && error.kind() != ErrorKind::NotFound
+    {
+        tracing::warn!(%error, file = EMPTIED_FILE, "cannot delete the mark of an emptied data directory");
+    }
     Ok(())
 }
 
 /// Repeats these steps until the node has a cluster:
 ///
-/// 1. It asks the node to join, or all listed peers, and decides by their answers.
+/// 1. It asks all seeds, or all listed peers, and decides by their answers.
 /// 2. It creates the cluster, or asks to be added to it.
 /// 3. If neither is possible yet, it reports the reason and pauses.
 async fn create_or_join(context: &NodeContext) -> Result<(), Fatal> {
@@ -103,13 +115,15 @@ async fn create_or_join(context: &NodeContext) -> Result<(), Fatal> {
     let seed = context.config().bootstrap.join.as_deref();
     let is_alone = members.len() == 1 && seed.is_none();
     let mut in_use_since = None;
+    let mut logged_at = None;
     let mut round: u64 = 0;
     while context.peers().cluster().is_none() {
         let Inquiry { decision, failures } = match seed {
-            Some(seed) => Inquiry { decision: ask_seed(context, seed).await, failures: Vec::new() },
-            None => ask_listed_peers(context, &members).await,
+            Some(name) => seeds::ask(context, name, round).await,
+            None => ask_listed_peers(context, &members, round).await,
         };
         context.progress().report_foreign_peers(foreign_peers(&decision));
+        let mut pause = RETRY_DELAY;
         let reason = match decision {
             Decision::Create { cluster, founders } => {
                 if is_alone {
@@ -117,11 +131,14 @@ async fn create_or_join(context: &NodeContext) -> Result<(), Fatal> {
                 }
                 return create_cluster(context, cluster, &founders);
             }
-            Decision::Join { via } => {
-                let address = seed.unwrap_or_else(|| &members[&via]);
-                match join(context, via, address).await? {
+            Decision::Join { via, address } => {
+                match join(context, via, &address).await? {
                     JoinOutcome::Joined(joined) => return record_join(context, joined),
                     JoinOutcome::NotNow(reason) => format!("node {via} cannot add this node yet: {reason}"),
+                    JoinOutcome::NeedsOperator(reason) => {
+                        pause = OPERATOR_RETRY_DELAY;
+                        reason
+                    }
                     JoinOutcome::DiskInUse(reason) => {
                         // A process that is about to end still answers.
                         let since = *in_use_since.get_or_insert_with(|| clock.monotonic());
@@ -134,24 +151,16 @@ async fn create_or_join(context: &NodeContext) -> Result<(), Fatal> {
             }
             Decision::Wait { reason } | Decision::Divided { reason } => reason,
         };
-        if round.is_multiple_of(ROUNDS_PER_MESSAGE) {
+        if logged_at.is_none_or(|logged_at| clock.monotonic() >= logged_at + LOG_INTERVAL) {
+            logged_at = Some(clock.monotonic());
             let silent = failures.join("; ");
             tracing::info!(node = context.config().node.get(), %reason, silent, "waiting for a cluster");
         }
         context.progress().report_no_cluster(Some(reason));
         round += 1;
-        context.clock().sleep(RETRY_DELAY).await;
+        clock.sleep(pause).await;
     }
     Ok(())
-}
-
-/// Asks the *seed*, which is the node at the address given with `--join`, and decides by its answer.
-async fn ask_seed(context: &NodeContext, address: &str) -> Decision {
-    match context.peers().hello(None, address, HELLO_TIMEOUT).await {
-        Ok(answer) if answer.cluster_id != 0 => Decision::Join { via: NodeId::new(answer.node) },
-        Ok(answer) => wait(format!("node {} at {address} has no cluster to join", answer.node)),
-        Err(error) => wait(format!("the node to join at {address} does not answer: {error}")),
-    }
 }
 
 /// Waits for the founding delay, and fails if a member of a cluster calls meanwhile. That shows that this node has lost
@@ -170,7 +179,7 @@ async fn wait_for_callers(context: &NodeContext) -> Result<(), Fatal> {
 }
 
 /// Asks every other listed node for its introduction, and decides by the answers.
-async fn ask_listed_peers(context: &NodeContext, members: &BTreeMap<NodeId, String>) -> Inquiry {
+async fn ask_listed_peers(context: &NodeContext, members: &BTreeMap<NodeId, String>, round: u64) -> Inquiry {
     let others = members.iter().filter(|(node, _)| !context.is_me(**node));
     let calls = others.map(|(node, address)| async move {
         let answer = context.peers().hello(*node, address, HELLO_TIMEOUT).await;
@@ -185,7 +194,7 @@ async fn ask_listed_peers(context: &NodeContext, members: &BTreeMap<NodeId, Stri
         answers.insert(node, answer.ok());
     }
     let are_all_new = answers.values().flatten().all(|answer| answer.cluster_id == 0);
-    let mut decision = decide(&context.peers().me(), &answers);
+    let mut decision = decide(&context.peers().me(), &answers, round);
     // A founder of a cluster that exists already needs no permit.
     let is_new_cluster = are_all_new && matches!(decision, Decision::Create { .. });
     let missing_permit = permit::why_not_found(context);
@@ -209,28 +218,21 @@ fn foreign_peers(decision: &Decision) -> Option<String> {
 /// 1. The node waits if an address belongs to another node than is listed, or the peers have several clusters.
 /// 2. If the peers have one cluster, the node takes part in it: as a founder if they name this disk as one.
 /// 3. Otherwise it creates a cluster, once all peers have answered and list the same nodes.
-fn decide(me: &Introduction, answers: &BTreeMap<NodeId, Option<Introduction>>) -> Decision {
+fn decide(me: &Introduction, answers: &BTreeMap<NodeId, Option<Introduction>>, round: u64) -> Decision {
     for (node, answer) in answers {
         if let Some(answer) = answer.as_ref().filter(|answer| answer.node != node.get()) {
             return wait(format!("node {node} is listed with the address of node {}", answer.node));
         }
     }
     let answered = || answers.iter().filter_map(|(node, answer)| Some((*node, answer.as_ref()?)));
-    let members = || answered().filter(|(_, answer)| answer.cluster_id != 0);
-    let clusters: BTreeMap<u64, NodeId> = members().map(|(node, answer)| (answer.cluster_id, node)).collect();
-    if clusters.len() > 1 {
-        let named = cluster_check::list(members().map(|(node, answer)| (node, ClusterId::new(answer.cluster_id))));
-        let reason = format!("the listed peers belong to different clusters: {named}. {MERGE}");
-        return Decision::Divided { reason };
+    let listed_address = |node: NodeId| me.configured.iter().find(|listed| listed.node == node.get());
+    let mut at_listed_addresses = Vec::new();
+    for (node, from) in answered() {
+        let address = listed_address(node).map_or(&from.address, |listed| &listed.address);
+        at_listed_addresses.push(Answer { address: address.clone(), from: from.clone() });
     }
-    if let Some((cluster, via)) = clusters.into_iter().next() {
-        let is_this_disk = |founder: &Founder| founder.node == me.node && founder.incarnation == me.incarnation;
-        for (_, answer) in members() {
-            if answer.founders.iter().any(is_this_disk) {
-                return Decision::Create { cluster: ClusterId::new(cluster), founders: founders_of(&answer.founders) };
-            }
-        }
-        return Decision::Join { via };
+    if let Some(decision) = decide_among_members(me, &at_listed_addresses, round) {
+        return decision;
     }
     if let Some((silent, _)) = answers.iter().find(|(_, answer)| answer.is_none()) {
         return wait(format!("node {silent} does not answer"));
@@ -244,6 +246,30 @@ fn decide(me: &Introduction, answers: &BTreeMap<NodeId, Option<Introduction>>) -
     }
     founders.insert(NodeId::new(me.node), (Incarnation::new(me.incarnation), me.address.clone()));
     Decision::Create { cluster: cluster_id(&founders), founders }
+}
+
+/// Decides by those `answers` that name a cluster; `None` if there is none.
+///
+/// Each `round` asks another member to add this node, because one of them may be cut off from the others.
+fn decide_among_members(me: &Introduction, answers: &[Answer], round: u64) -> Option<Decision> {
+    let members: Vec<&Answer> = answers.iter().filter(|answer| answer.from.cluster_id != 0).collect();
+    let turn = round.checked_rem(members.len() as u64)?;
+    let chosen = members[usize::try_from(turn).ok()?];
+    let clusters: BTreeSet<u64> = members.iter().map(|member| member.from.cluster_id).collect();
+    if clusters.len() > 1 {
+        let cluster_of = |member: &&Answer| (NodeId::new(member.from.node), ClusterId::new(member.from.cluster_id));
+        let named = cluster_check::list(members.iter().map(cluster_of));
+        let reason = format!("the listed peers belong to different clusters: {named}. {MERGE}");
+        return Some(Decision::Divided { reason });
+    }
+    let is_this_disk = |founder: &Founder| founder.node == me.node && founder.incarnation == me.incarnation;
+    for Answer { from, .. } in members {
+        if from.founders.iter().any(is_this_disk) {
+            let cluster = ClusterId::new(from.cluster_id);
+            return Some(Decision::Create { cluster, founders: founders_of(&from.founders) });
+        }
+    }
+    Some(Decision::Join { via: NodeId::new(chosen.from.node), address: chosen.address.clone() })
 }
 
 fn wait(reason: String) -> Decision {
@@ -294,6 +320,8 @@ enum JoinOutcome {
     Joined(Joined),
     /// The node asks again later, for this reason.
     NotNow(String),
+    /// The node asks again until an operator has acted, for this reason.
+    NeedsOperator(String),
     /// The node's former disk answers.
     DiskInUse(String),
 }
@@ -318,6 +346,7 @@ fn classify_refusal(node: NodeId, by: NodeId, refusal: Refusal) -> Result<JoinOu
         }
         // An earlier request has added the node, and its answer was lost.
         Reason::Removed => Err(Fatal::Removed { node }),
+        Reason::LossNotConfirmed | Reason::NotResumed => Ok(JoinOutcome::NeedsOperator(refusal.message)),
         Reason::DiskInUse => Ok(JoinOutcome::DiskInUse(refusal.message)),
         Reason::NotNow | Reason::NotLeader | Reason::NoSuchReplica | Reason::Stopped | Reason::Unspecified => {
             Ok(JoinOutcome::NotNow(refusal.message))

@@ -1,21 +1,75 @@
 //! Explicit founding: an empty node creates a cluster only with an operator's *permit*. The node itself cannot
 //! distinguish its first start from a start after the loss of its disk.
-//!
-//! The permit is a file in the data directory. It is lost with that directory, and deleted once the node has a cluster.
 
-use std::io::ErrorKind;
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use quipu_formats::peer::Introduction;
-use quipu_protocol::ClusterId;
-use quipu_storage::disk::Access;
-use quipu_storage::identity::FOUNDING_PERMIT_FILE;
+use quipu_protocol::{ClusterId, v1};
 
-use crate::context::NodeContext;
+use crate::context::{FoundingPermit, NodeContext};
 
-/// Returns the reason why this node must not found a cluster now; `None` if it has a permit or needs none.
+/// Maximum number of founders that a permit may name.
+const MAX_FOUNDERS: u32 = 128;
+
+/// Time for which the permit of one request lasts. An operator's command repeats the request, so that no permit
+/// remains once that command is interrupted.
+const PERMIT_TIME: Duration = Duration::from_secs(5);
+
+/// Longest time for which a request waits for the effect of its permit.
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(2_500);
+
+/// Permits this node to create a cluster of `nodes` founders, and answers with the result of its next attempt.
+pub(crate) async fn create_on_request(
+    context: &NodeContext,
+    nodes: u32,
+) -> Result<v1::CreateClusterResponse, v1::Error> {
+    if let Some(cluster) = context.peers().cluster() {
+        return Ok(v1::CreateClusterResponse { cluster_id: cluster.get(), existed: true, waits_for: String::new() });
+    }
+    check_founders(context, nodes)?;
+    let clock = context.clock();
+    context.progress().grant(FoundingPermit { nodes, until: clock.monotonic() + PERMIT_TIME });
+    let next_attempt = async {
+        // The attempt in progress may have begun without the permit.
+        for _ in 0..2 {
+            if context.peers().cluster().is_none() {
+                context.progress().next_report().await;
+            }
+        }
+    };
+    // After a timeout, the answer has the reason of an earlier attempt.
+    let _ = clock.timeout(ANSWER_TIMEOUT, next_attempt).await;
+    Ok(v1::CreateClusterResponse {
+        cluster_id: context.peers().cluster().map_or(0, ClusterId::get),
+        existed: false,
+        waits_for: context.progress().why_no_cluster().unwrap_or_default(),
+    })
+}
+
+/// Checks that the number of founders in a request fits the node's configuration.
+fn check_founders(context: &NodeContext, nodes: u32) -> Result<(), v1::Error> {
+    let own = context.config().node;
+    let has_seed = context.config().bootstrap.join.is_some();
+    let problem = if !has_seed && nodes != 0 {
+        format!("node {own} creates its cluster with the peers that it lists: name no number of nodes")
+    } else if has_seed && !(1..=MAX_FOUNDERS).contains(&nodes) {
+        format!(
+            "node {own} has an address to join, and no list of founders: name their number, from 1 to {MAX_FOUNDERS}"
+        )
+    } else if has_seed && own.get() > u64::from(nodes) {
+        format!("node {own} is not one of the nodes 1 to {nodes}: send the request to one of these")
+    } else {
+        return Ok(());
+    };
+    Err(v1::Error::invalid_argument("nodes", problem))
+}
+
+/// Returns the reason why a node with a list of peers must not found a cluster now; `None` if it has a permit or needs
+/// none.
 pub(super) fn why_not_found(context: &NodeContext) -> Option<String> {
-    if !context.config().bootstrap.needs_permit || has_permit(context) {
+    let has_permit = context.progress().permit(context.clock().monotonic()).is_some();
+    if !context.config().bootstrap.needs_permit || has_permit {
         return None;
     }
     Some(match context.peers().first_caller().now_or_never() {
@@ -29,19 +83,4 @@ pub(super) fn why_not_found(context: &NodeContext) -> Option<String> {
                 .to_owned()
         }
     })
-}
-
-fn has_permit(context: &NodeContext) -> bool {
-    let disk = context.disk();
-    disk.open(FOUNDING_PERMIT_FILE, Access::Buffered).map(|file| disk.close(file)).is_ok()
-}
-
-/// Deletes the permit of a node that has a cluster.
-pub(super) fn withdraw(context: &NodeContext) {
-    if context.config().bootstrap.needs_permit
-        && let Err(error) = context.disk().remove(FOUNDING_PERMIT_FILE)
-        && error.kind() != ErrorKind::NotFound
-    {
-        tracing::warn!(%error, file = FOUNDING_PERMIT_FILE, "cannot delete the permit to create a cluster");
-    }
 }

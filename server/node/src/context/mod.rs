@@ -2,6 +2,7 @@
 
 mod activity;
 mod progress;
+mod waiting_nodes;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,13 +18,17 @@ use quipu_protocol::{ClusterId, Incarnation, NodeAddress, NodeId};
 use quipu_raft::clocks::NodeClock;
 use quipu_raft::group::Resources;
 use quipu_raft::peers::{Deadlines, GroupNetwork, Peers};
+use quipu_storage::disk::read_whole_file;
 use quipu_storage::identity::{self, FORMAT_VERSION, IdentityError};
 use quipu_storage::journal::{Damage, DamagedPart, EntryId, Journal, OpenError, Owner, ReplicaKey};
 use quipu_storage::{Disk, Kv, KvError};
 use tokio::sync::oneshot;
+use waiting_nodes::WaitingNodes;
 
 use crate::config::NodeConfig;
 use crate::errors::{Fatal, NodeStartError};
+
+pub(crate) use progress::FoundingPermit;
 
 /// Number of starts that a data directory's identity keeps. A peer that missed more starts may
 /// not notice that the directory is an old copy.
@@ -42,6 +47,7 @@ pub(crate) struct NodeContext {
     /// The content of the data directory's identity file.
     identity: Mutex<stored::Identity>,
     progress: Progress,
+    waiting_nodes: WaitingNodes,
     /// The tasks that were started with [`spawn`](Self::spawn). Dropping a task cancels it.
     tasks: Mutex<Vec<Task>>,
 }
@@ -112,12 +118,15 @@ impl NodeContext {
         let has_crashed = std::mem::replace(&mut identity.is_running, true);
         let since_previous_crash = if has_crashed { record_crash(&mut identity, &*environment.clock) } else { None };
         identity::write(&*disk, &identity)?;
+        let emptied_mark = read_whole_file(&*disk, identity::EMPTIED_FILE);
+        let emptied_mark = emptied_mark.map_err(|source| IdentityError::Io { operation: "read", source })?;
+        let follows_removal = identity.cluster_id == 0 && emptied_mark.is_some();
         let peers = Peers::new(
             environment.clone(),
             deadlines(&config),
             NodeClock::among_peers(Arc::clone(&environment.clock), config.max_clock_skew),
             &journal,
-            introduction(&config, &identity, boot),
+            Introduction { follows_removal, ..introduction(&config, &identity, boot) },
             addresses(&config, &identity),
             config.bootstrap.relays_connections,
         );
@@ -129,6 +138,7 @@ impl NodeContext {
         let unattributed_damage = damages.find(|damage| damage.part == DamagedPart::Unattributed);
         Ok(Arc::new(Self {
             progress: Progress::new(config.node),
+            waiting_nodes: WaitingNodes::default(),
             unattributed_damage,
             activity: Arc::new(JournalActivity::new(Arc::clone(&environment.clock))),
             config,
@@ -164,6 +174,10 @@ impl NodeContext {
 
     pub(crate) fn progress(&self) -> &Progress {
         &self.progress
+    }
+
+    pub(crate) fn waiting_nodes(&self) -> &WaitingNodes {
+        &self.waiting_nodes
     }
 
     pub(crate) fn peers(&self) -> &Arc<Peers> {
@@ -232,6 +246,7 @@ impl NodeContext {
         }
         self.peers.introduce(|me| {
             me.cluster_id = identity.cluster_id;
+            me.follows_removal = false;
             me.recovered_from.clone_from(&identity.recovered_from);
             me.founders = identity.founders.iter().map(founder).collect();
         });
@@ -358,7 +373,7 @@ fn introduction(config: &NodeConfig, identity: &stored::Identity, boot: u64) -> 
         configured: configured.map(|(node, address)| peer::NodeAddress { node: node.get(), address }).collect(),
         founders: identity.founders.iter().map(founder).collect(),
         starts: identity.starts.iter().map(start_message).collect(),
-        replaces_disk: config.bootstrap.replaces_disk,
+        follows_removal: false,
         zone: config.bootstrap.zone.clone(),
         kafka_endpoints: config.bootstrap.kafka_endpoints.clone(),
         recovered_from: identity.recovered_from.clone(),

@@ -1,5 +1,8 @@
 //! Progress of a node's start, and the reason for its end.
 
+use std::time::Duration;
+
+use parking_lot::Mutex;
 use quipu_protocol::NodeId;
 use tokio::sync::watch;
 
@@ -14,6 +17,16 @@ pub(crate) struct Progress {
     foreign_peers: watch::Sender<Option<String>>,
     /// The reason why a node without a cluster still waits.
     no_cluster: watch::Sender<Option<String>>,
+    permit: Mutex<Option<FoundingPermit>>,
+}
+
+/// An operator's permission to create a cluster. It is kept only in memory, so that no later start can use it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct FoundingPermit {
+    /// For a node with an address to join: the nodes 1 to this number are the founders. Otherwise 0.
+    pub(crate) nodes: u32,
+    /// Monotonic time at which the permit ends.
+    pub(crate) until: Duration,
 }
 
 /// Stage of a node's life.
@@ -34,6 +47,7 @@ impl Progress {
             stage: watch::Sender::default(),
             foreign_peers: watch::Sender::default(),
             no_cluster: watch::Sender::default(),
+            permit: Mutex::default(),
         }
     }
 
@@ -56,6 +70,21 @@ impl Progress {
     /// Records why the node still waits for a cluster, or with `None` that it has one.
     pub(crate) fn report_no_cluster(&self, reason: Option<String>) {
         self.no_cluster.send_replace(reason);
+    }
+
+    /// Waits until the node has a cluster, or has a new reason why it has none.
+    pub(crate) async fn next_report(&self) {
+        // The sender is in `self`, so waiting cannot fail.
+        let _ = self.no_cluster.subscribe().changed().await;
+    }
+
+    pub(crate) fn grant(&self, permit: FoundingPermit) {
+        *self.permit.lock() = Some(permit);
+    }
+
+    /// Returns the permit to create a cluster, if one is valid at the monotonic time `now`.
+    pub(crate) fn permit(&self, now: Duration) -> Option<FoundingPermit> {
+        self.permit.lock().filter(|permit| now < permit.until)
     }
 
     /// Logs `fatal`, and records it as the reason for the node's end unless there is an earlier one.

@@ -15,6 +15,7 @@ mod backups;
 mod coordinators;
 mod footprint;
 mod inspection;
+mod joining;
 mod lifecycle;
 mod peer_service;
 mod topics;

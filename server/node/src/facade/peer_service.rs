@@ -64,8 +64,8 @@ impl PeersService {
 }
 
 /// The node in the caller's certificate; `None` without TLS.
-fn certified_node<T>(request: &Request<T>) -> Option<NodeId> {
-    request.extensions().get::<CertifiedNode>().map(|certified| certified.0)
+fn certified_node<T>(request: &Request<T>) -> Option<CertifiedNode> {
+    request.extensions().get::<CertifiedNode>().copied()
 }
 
 /// Returns the message of a unary call. Fails if the sender that the message names differs from the caller's

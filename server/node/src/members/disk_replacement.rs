@@ -3,7 +3,7 @@
 //! A node that lost its disk comes back with an empty one, and the catalog gives it new
 //! replicas in place of the lost ones. The same request comes from a second process that was
 //! started with the number of a running node, and from nodes whose list of peers names another
-//! cluster by mistake. Their replicas would replace healthy ones, log by log.
+//! cluster by mistake, and from a node whose volume is not mounted. Their replicas would replace healthy ones, log by log.
 //!
 //! ```text
 //!   a new disk ───▶ does the old disk answer? ─────────── yes ─▶ refuse
@@ -13,8 +13,8 @@
 //!                   timeouts, and for 3 s? ────────────── no ──▶ refuse for now
 //!                        │ yes
 //!                        ▼
-//!                   has the new disk another address, and
-//!                   would a log be lost? ──────────────── yes ─▶ refuse for now
+//!                   would a log be left without a
+//!                   majority that answers and votes? ──── yes ─▶ wait for an operator
 //!                        │ no
 //!                        ▼
 //!                   are the replicas of the node whose disk
@@ -29,21 +29,27 @@
 //!
 //! The catalog's leader checks this before it proposes the command. It checks one disk at a time, because nodes that
 //! lost their disks together also ask together. The next check waits until the outcome of the previous one is in the
-//! catalog. An operator can override the last two checks (`storage.replaces_lost_disk`), but not the others. The
-//! address check is skipped for a node that has had no disk since a recovery.
+//! catalog. An operator can override the last two checks (`quipu node confirm-loss`), but not the others. A
+//! confirmation is for one empty disk that waits at that moment, so that it cannot cover a later mistake.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quipu_formats::peer::catalog_reply::Outcome;
 use quipu_formats::peer::{Refusal, refusal as refused};
 use quipu_formats::stored;
-use quipu_protocol::{BootCount, Incarnation, NodeId, Term};
+use quipu_formats::stored::catalog_command::Command;
+use quipu_protocol::v1::waiting_node::Need;
+use quipu_protocol::{BootCount, Incarnation, NodeId, Term, v1};
 use quipu_raft::group::Group;
 use quipu_raft::peers::refusal;
 use quipu_state::catalog::{Catalog, CatalogNode};
 use tokio::sync::{OwnedMutexGuard, oneshot};
 
 use super::Members;
+use crate::catalog_client::unexpected;
+use crate::errors::PlacementError;
+use crate::readiness::{MAX_NAMED, problem};
 
 /// Longest wait for an answer from an old disk.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -53,8 +59,6 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 const SILENT_TIMEOUTS: u32 = 4;
 /// Number of heartbeat intervals in which a running node is expected to answer the catalog's leader.
 const HEARTBEATS_TO_WAIT: u32 = 2;
-/// A log with at most this many replicas loses its majority with the loss of any one of them.
-const MAX_REPLICAS_WITHOUT_SPARE: usize = 2;
 /// Shortest silence after which a disk counts as lost. It exceeds the usual pauses of a busy node, or of a virtual
 /// machine that is migrated.
 const MIN_SILENCE: Duration = Duration::from_secs(3);
@@ -136,7 +140,7 @@ impl Members {
         if is_confirmed_by_operator {
             return Ok(());
         }
-        self.check_node_id_is_plausible(new, &former)?;
+        self.check_no_log_is_lost(node, &former).await?;
         self.check_last_replacement_is_complete(node).await
     }
 
@@ -163,21 +167,104 @@ impl Members {
         Ok(())
     }
 
-    /// Refuses a replacement that would lose a log, if the new disk may belong to a node with a mistyped id.
-    fn check_node_id_is_plausible(&self, new: &stored::RegisterNode, former: &CatalogNode) -> Result<(), Refusal> {
-        let node = NodeId::new(new.id);
-        // A process with a mistyped id appears at a new address, and gets this far while the real node restarts.
-        let may_be_mistyped_id = !former.lacks_disk() && former.address != new.address;
-        if may_be_mistyped_id && let Some(log) = self.catalog.view(|catalog| log_lost_without(catalog, node)).flatten()
+    /// Refuses a replacement that would lose a log. An empty directory does not prove that the former one is gone: a
+    /// wrong mount or a mistyped id gives the same evidence.
+    async fn check_no_log_is_lost(&self, node: NodeId, former: &CatalogNode) -> Result<(), Refusal> {
+        let endangered = self.logs_that_need(node).await;
+        let Some(v1::GroupProblem { name: log, .. }) = endangered.first.first() else { return Ok(()) };
+        let message = format!(
+            "the data directory is empty, and {log} has no majority without the one that node {node} had at {}. Mount that \
+             directory, or give this node a number of its own. If it is gone for good, run `quipu node confirm-loss \
+             {node}`",
+            former.address
+        );
+        Err(refusal(refused::Reason::LossNotConfirmed, message))
+    }
+
+    /// Replaces the disk of `node` by the empty one that waits for a confirmation, if that is `disk`. Without a `disk`,
+    /// only returns the waiting one and the logs that would be lost.
+    pub(crate) async fn confirm_disk_loss(
+        &self,
+        node: NodeId,
+        disk: Option<Incarnation>,
+    ) -> Result<v1::ConfirmDiskLossResponse, PlacementError> {
+        let refused = |reason: String| PlacementError::Refused(v1::Error::invalid_argument("node", reason));
+        self.catalog.refresh().await?;
+        if let Some(disk) = disk
+            && self.catalog.view(|catalog| catalog.has_disk(node, disk)) == Some(true)
         {
-            let message = format!(
-                "node {node} was at {}, and {log} is lost without its data directory there; give this node a number \
-                 of its own, or confirm with storage.replaces_lost_disk = true that node {node}'s former disk is lost",
-                former.address
-            );
-            return Err(refusal(refused::Reason::NotNow, message));
+            return Ok(v1::ConfirmDiskLossResponse { disk: disk.get(), lost: None });
         }
-        Ok(())
+        let mut waiting = self.reports.cluster_status().await.waiting_nodes;
+        waiting.retain(|waiting| waiting.id == node.get() && waiting.need() == Need::Confirmation);
+        let waiting = match waiting.as_slice() {
+            [only] if disk.is_none_or(|disk| disk.get() == only.disk) => only,
+            [] => {
+                return Err(refused(format!("node {node} does not wait with an empty data directory: start it first")));
+            }
+            _ => return Err(refused(format!("node {node} has just had another empty data directory: try again soon"))),
+        };
+        let lost = self.logs_that_need(node).await;
+        if disk.is_some() {
+            self.register_waiting(waiting).await?;
+            tracing::warn!(node = node.get(), lost_logs = lost.count, "an operator has confirmed the loss of a disk");
+        }
+        Ok(v1::ConfirmDiskLossResponse { disk: waiting.disk, lost: Some(lost) })
+    }
+
+    /// Names the logs that have no majority without the disk of `node`. Replicas on nodes that are silent, or that still
+    /// copy their logs, do not count: those nodes may have lost their disks too.
+    async fn logs_that_need(&self, node: NodeId) -> v1::GroupProblems {
+        let members: Vec<NodeId> =
+            self.catalog.view(|catalog| catalog.nodes().keys().copied().collect()).unwrap_or_default();
+        let others = members.into_iter().filter(|other| *other != node);
+        let checks = others.map(|other| async move { self.votes_again(other).await.then_some(other) });
+        let voting: BTreeSet<NodeId> = futures_util::future::join_all(checks).await.into_iter().flatten().collect();
+        let endangered = self.catalog.view(|catalog| {
+            let mut endangered = v1::GroupProblems::default();
+            for (group, log) in catalog.logs() {
+                // After a recovery, logs continue without the nodes that have not joined again.
+                let replicas: Vec<NodeId> = log.established().filter(|holder| !catalog.lacks_disk(*holder)).collect();
+                let left = replicas.iter().filter(|holder| voting.contains(holder)).count();
+                if !replicas.contains(&node) || 2 * left > replicas.len() {
+                    continue;
+                }
+                endangered.count += 1;
+                if endangered.first.len() < MAX_NAMED {
+                    let reason = format!("{left} of {} replicas would be left", replicas.len());
+                    endangered
+                        .first
+                        .push(v1::GroupProblem { name: catalog.group_name(*group), ..problem(*group, reason) });
+                }
+            }
+            endangered
+        });
+        endangered.unwrap_or_default()
+    }
+
+    /// Registers the disk of a `waiting` node on its behalf. Its next request to join then finds it registered.
+    async fn register_waiting(&self, waiting: &v1::WaitingNode) -> Result<(), PlacementError> {
+        let zone_of_node = |catalog: &Catalog| Some(catalog.nodes().get(&NodeId::new(waiting.id))?.zone.clone());
+        let registration = stored::RegisterNode {
+            id: waiting.id,
+            address: waiting.address.clone(),
+            incarnation: waiting.disk,
+            // The node registers its true start when it joins.
+            boot_count: 1,
+            zone: self.catalog.view(zone_of_node).flatten().unwrap_or_default(),
+            replaces_disk: true,
+            ..stored::RegisterNode::default()
+        };
+        match self.change_checked(Command::RegisterNode(registration)).await? {
+            Outcome::Joined(_) => Ok(()),
+            Outcome::Refusal(refusal) if refusal.reason() == refused::Reason::NotNow => {
+                Err(PlacementError::Refused(v1::Error::unavailable(refusal.message)))
+            }
+            Outcome::Refusal(refusal) => {
+                Err(PlacementError::Refused(v1::Error::invalid_argument("node", refusal.message)))
+            }
+            other => Err(unexpected(&other).into()),
+        }
     }
 
     /// Refuses to replace the disk of `node` until the replicas of the previously replaced disk are voters again.
@@ -188,10 +275,10 @@ impl Members {
         {
             let message = format!(
                 "the replicas of node {other}, whose disk was replaced last, do not vote yet, and replacing node \
-                 {node}'s as well could leave logs without a majority; wait for node {other}, or confirm with \
-                 storage.replaces_lost_disk = true that node {node}'s former disk is lost"
+                 {node}'s as well could leave logs without a majority; wait for node {other}, or run `quipu \
+                 node confirm-loss {node}` if node {node}'s former data directory is gone for good"
             );
-            return Err(refusal(refused::Reason::NotNow, message));
+            return Err(refusal(refused::Reason::LossNotConfirmed, message));
         }
         Ok(())
     }
@@ -251,13 +338,6 @@ fn replaced_by(catalog: &Catalog, new: &stored::RegisterNode) -> Option<CatalogN
     let incarnation = Incarnation::new(new.incarnation);
     let member = catalog.nodes().get(&NodeId::new(new.id))?;
     (member.incarnation != incarnation && !member.retired.contains(&incarnation)).then(|| member.clone())
-}
-
-/// Name of a log that has no majority without the disk of `node`.
-fn log_lost_without(catalog: &Catalog, node: NodeId) -> Option<String> {
-    let mut fragile = catalog.logs().iter().filter(|(_, log)| log.established().count() <= MAX_REPLICAS_WITHOUT_SPARE);
-    let (id, _) = fragile.find(|(_, log)| log.established().any(|established| established == node))?;
-    Some(catalog.group_name(*id))
 }
 
 /// Returns the node whose disk was replaced last, unless that is `node`. A new disk gets a new replica of the catalog,

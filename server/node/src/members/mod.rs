@@ -22,6 +22,9 @@ use quipu_formats::peer::refusal::Reason;
 use quipu_formats::peer::{CatalogReply, Introduction, Joined, Refusal, propose_reply};
 use quipu_formats::stored;
 use quipu_formats::stored::catalog_command::Command;
+use quipu_protocol::transport::CertifiedNode;
+use quipu_protocol::v1::WaitingNode;
+use quipu_protocol::v1::waiting_node::Need;
 use quipu_protocol::{ClusterId, Incarnation, NodeId};
 use quipu_raft::group::ProposeError;
 use quipu_raft::peers::{check_starts, refusal};
@@ -127,7 +130,7 @@ impl Members {
     pub(crate) async fn propose_for_peer(
         &self,
         from: NodeId,
-        certified: Option<NodeId>,
+        certified: Option<CertifiedNode>,
         command: Bytes,
     ) -> propose_reply::Outcome {
         let command = match decode_command(command, certified) {
@@ -197,15 +200,30 @@ impl Members {
         let reply = self.call_leader(catalog::register(&from), JOIN_TIMEOUT).await.map_err(not_now)?;
         match reply.outcome {
             Some(Outcome::Joined(joined)) => Ok(joined),
-            Some(Outcome::Refusal(refusal)) => Err(refusal),
+            Some(Outcome::Refusal(refusal)) => {
+                self.note_if_waiting(&from, &refusal);
+                Err(refusal)
+            }
             Some(Outcome::Error(error)) => Err(refusal(Reason::Malformed, error.message)),
             other => Err(refusal(Reason::NotNow, format!("unexpected reply of the catalog: {other:?}"))),
         }
     }
+
+    /// Records the node `from` for the cluster's status, if only an operator can end its `refusal`.
+    fn note_if_waiting(&self, from: &Introduction, refusal: &Refusal) {
+        let need = match refusal.reason() {
+            Reason::LossNotConfirmed => Need::Confirmation,
+            Reason::NotResumed => Need::Resumption,
+            _ => return,
+        };
+        let waiting =
+            WaitingNode { id: from.node, address: from.address.clone(), disk: from.incarnation, need: need.into() };
+        self.context.waiting_nodes().record(waiting, self.context.clock().monotonic());
+    }
 }
 
 /// Decodes and checks a command from a peer. An empty one asks only for the catalog's version, and yields `None`.
-fn decode_command(encoded: Bytes, certified: Option<NodeId>) -> Result<Option<Command>, Refusal> {
+fn decode_command(encoded: Bytes, certified: Option<CertifiedNode>) -> Result<Option<Command>, Refusal> {
     if encoded.is_empty() {
         return Ok(None);
     }

@@ -95,7 +95,10 @@ impl Placement {
             let nodes_of_log = log.iter().flat_map(|(_, log)| &log.wanted).map(|place| place.node.get()).collect();
             let log_id = log.map_or(0, |(id, _)| id.get());
             let policy = Some(catalog.policy().into());
-            Ok(v1::DescribePlacementResponse { nodes: nodes.collect(), policy, moves, blocked, log_id, nodes_of_log })
+            let removed = catalog.removed().keys().filter(|node| catalog.is_removed(**node));
+            let removed_nodes = removed.map(|node| node.get()).collect();
+            let nodes = nodes.collect();
+            Ok(v1::DescribePlacementResponse { nodes, policy, moves, blocked, log_id, nodes_of_log, removed_nodes })
         })
     }
 
@@ -114,12 +117,16 @@ impl Placement {
         self.change(catalog::change_node(node, phase, successor, reachable)).await
     }
 
-    /// Returns the groups that would have no majority if `nodes` were stopped now. An empty result means that they may
-    /// stop.
+    /// Returns the groups that would have no majority if `nodes` were stopped now. Nothing depends on a node that has no
+    /// cluster.
     ///
     /// # Errors
     /// If one of them does not exist, or the catalog's leader does not answer.
-    pub async fn may_stop(&self, nodes: &BTreeSet<NodeId>) -> Result<v1::GroupProblems, PlacementError> {
+    pub async fn may_stop(&self, nodes: &BTreeSet<NodeId>) -> Result<v1::MayStopResponse, PlacementError> {
+        let is_only_this_node = nodes.iter().eq([&self.context.config().node]);
+        if is_only_this_node && self.context.peers().cluster().is_none() {
+            return Ok(v1::MayStopResponse::default());
+        }
         self.catalog.refresh().await?;
         self.read(|catalog| {
             if nodes.is_empty() {

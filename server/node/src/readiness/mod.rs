@@ -125,6 +125,11 @@ impl Readiness {
             .count()
     }
 
+    /// True if this node has had no contact with a majority of the catalog for longer than an election takes.
+    pub fn is_cut_off(&self) -> bool {
+        !self.had_majority_within(LogId::CATALOG, self.context.election_limit())
+    }
+
     /// The replicas here that cannot stand in for those of another node.
     pub fn absences(&self) -> Absences {
         self.note_voters();

@@ -4,13 +4,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_protocol::v1::node_status::State;
-use quipu_protocol::v1::{GroupProblem, GroupProblems, NodeStatus};
+use quipu_protocol::v1::{GroupProblem, GroupProblems, MayStopResponse, NodeStatus};
 use quipu_protocol::{LogId, NodeId};
 use quipu_state::catalog::Catalog;
 
 use super::Reports;
 use crate::leaders::electorates;
 use crate::readiness::{MAX_NAMED, problem};
+
+/// A group with at most this many replicas loses its majority with the loss of any one of them.
+const MAX_REPLICAS_WITHOUT_SPARE: usize = 2;
 
 impl Reports {
     /// Merges the lost groups that the nodes have `reported`. Each node names only its first ones, so the count may be
@@ -73,8 +76,8 @@ impl Reports {
 
     /// Returns the groups that need the `stopping` nodes: they have a replica on one, and would have no majority
     /// without these nodes. Replicas that have not caught up do not count. Lost groups are left out, since waiting
-    /// would not help.
-    pub(crate) async fn needing(&self, stopping: &BTreeSet<NodeId>) -> GroupProblems {
+    /// would not help. For the same reason, groups that are meant to have no spare replica are listed apart.
+    pub(crate) async fn needing(&self, stopping: &BTreeSet<NodeId>) -> MayStopResponse {
         let status = self.cluster_status().await;
         let mut unusable = stopping.clone();
         let mut absent: BTreeSet<(LogId, NodeId)> = BTreeSet::new();
@@ -121,12 +124,21 @@ impl Reports {
                 .collect();
             let log_shortfalls =
                 catalog.logs().iter().filter_map(|(id, log)| shortfall(*id, electorates(catalog, log)));
-            shortfall(LogId::CATALOG, catalog_voter_sets).into_iter().chain(log_shortfalls).collect::<Vec<_>>()
+            let replicas_due = |group: LogId| match catalog.logs().get(&group) {
+                Some(log) => catalog.replicas_due(log),
+                None => catalog.voters().count(),
+            };
+            let all = shortfall(LogId::CATALOG, catalog_voter_sets).into_iter().chain(log_shortfalls);
+            all.partition::<Vec<_>, _>(|(group, ..)| replicas_due(*group) > MAX_REPLICAS_WITHOUT_SPARE)
         });
-        let needing = needing.unwrap_or_default();
-        let first = needing.iter().take(MAX_NAMED);
-        let first = first.map(|(group, left, all)| problem(*group, format!("{left} of {all} replicas would be left")));
-        self.readiness.named(needing.len(), first.collect())
+        let (without_majority, interrupted) = needing.unwrap_or_default();
+        let named = |groups: Vec<(LogId, usize, usize)>| {
+            let first = groups.iter().take(MAX_NAMED);
+            let first =
+                first.map(|(group, left, all)| problem(*group, format!("{left} of {all} replicas would be left")));
+            Some(self.readiness.named(groups.len(), first.collect()))
+        };
+        MayStopResponse { without_majority: named(without_majority), interrupted: named(interrupted) }
     }
 }
 

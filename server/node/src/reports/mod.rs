@@ -19,6 +19,7 @@ pub(crate) use moves::{LOST, Survey, lost_logs};
 pub use observed_logs::ObservedLog;
 pub use quorum::{Quorum, QuorumProgress, QuorumReplica};
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,8 +29,9 @@ use parking_lot::Mutex;
 use quipu_formats::peer::{NodeReport, StatusRequest};
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::v1::node_status::State as NodeState;
+use quipu_protocol::v1::waiting_node::Need;
 use quipu_protocol::v1::{self, DiskAccount};
-use quipu_protocol::{ClusterId, LogId, NodeAddress, NodeId};
+use quipu_protocol::{ClusterId, Incarnation, LogId, NodeAddress, NodeId};
 use quipu_state::catalog::Catalog;
 use quipu_storage::journal::EntryId;
 
@@ -127,12 +129,18 @@ impl Reports {
                 .push(NodeAddress { node: self.context.config().node, address: self.context.config().address.clone() });
         }
         let calls = self.context.located(nodes).into_iter().map(|NodeAddress { node, address }| async move {
-            let NodeReport { status, lost, .. } = self.report_of(node, &[], REPORT_TIMEOUT).await.unwrap_or_default();
-            let down = v1::NodeStatus { state: NodeState::Down.into(), ..v1::NodeStatus::default() };
-            (v1::NodeStatus { id: node.get(), address, ..status.unwrap_or(down) }, lost.unwrap_or_default())
+            (node, address, self.report_of(node, &[], REPORT_TIMEOUT).await.unwrap_or_default())
         });
         let leader = self.catalog.replica().and_then(|catalog| catalog.status().leader);
-        let (nodes, lost): (Vec<_>, Vec<_>) = join_all(calls).await.into_iter().unzip();
+        let mut nodes = Vec::new();
+        let mut lost = Vec::new();
+        let mut waiting_nodes = Vec::new();
+        for (node, address, report) in join_all(calls).await {
+            let down = v1::NodeStatus { state: NodeState::Down.into(), ..v1::NodeStatus::default() };
+            nodes.push(v1::NodeStatus { id: node.get(), address, ..report.status.unwrap_or(down) });
+            lost.push(report.lost.unwrap_or_default());
+            waiting_nodes.extend(report.waiting_nodes);
+        }
         let lost = self.lost_groups(&lost);
         let reachable =
             nodes.iter().filter(|node| node.state() != NodeState::Down).map(|node| NodeId::new(node.id)).collect();
@@ -148,10 +156,30 @@ impl Reports {
             zone_risks: Some(self.zone_risks()),
             moves: self.moves(&reachable, &lost.first.iter().map(|problem| LogId::new(problem.group)).collect()).await,
             lost: Some(lost),
+            waiting_nodes: self.still_waiting(waiting_nodes, &reachable),
             nodes,
             logs: logs as u64,
             catalog_leader: leader.map_or(0, |(_, node)| node.get()),
         }
+    }
+
+    /// Merges the waiting nodes that the members have `reported`. Leaves out those whose wait has ended since: they
+    /// were admitted, or their number is `reachable` with another disk.
+    fn still_waiting(&self, mut reported: Vec<v1::WaitingNode>, reachable: &BTreeSet<NodeId>) -> Vec<v1::WaitingNode> {
+        let waits = |catalog: &Catalog, waiting: &v1::WaitingNode| {
+            let node = NodeId::new(waiting.id);
+            match waiting.need() {
+                Need::Resumption => catalog.awaits_resumption(node),
+                Need::Confirmation | Need::Unspecified => {
+                    let is_admitted = catalog.has_disk(node, Incarnation::new(waiting.disk));
+                    catalog.nodes().contains_key(&node) && !is_admitted && !reachable.contains(&node)
+                }
+            }
+        };
+        self.catalog.view(|catalog| reported.retain(|waiting| waits(catalog, waiting)));
+        reported.sort_by_key(|waiting| (waiting.id, waiting.disk));
+        reported.dedup_by_key(|waiting| (waiting.id, waiting.disk));
+        reported
     }
 }
 

@@ -80,6 +80,7 @@ impl Reports {
             status.largest_logs = self.largest_logs().into_iter().map(v1::DiskUsage::of).collect();
             report.resyncing = is_joining;
             report.lost = Some(lost);
+            report.waiting_nodes = self.context.waiting_nodes().as_of(self.context.clock().monotonic());
             report.leaders_to_return = self.leaders_to_return().len() as u64;
         }
         NodeReport { status: Some(status), ..report }

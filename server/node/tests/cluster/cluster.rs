@@ -50,8 +50,6 @@ struct Node {
     kv: Arc<MemoryKv>,
     keeps_states: Arc<AtomicBool>,
     hides_states: Arc<AtomicBool>,
-    /// True if an operator has confirmed that its former disk is lost.
-    replaces_disk: bool,
     running: Option<Running>,
 }
 
@@ -71,7 +69,7 @@ impl Node {
         let kv = Arc::new(MemoryKv::new());
         let (keeps_states, hides_states) = (Arc::default(), Arc::default());
         let tasks = Arc::new(Freezer::new(Arc::clone(&environment.tasks)));
-        Self { number, clock, tasks, disk, kv, keeps_states, hides_states, replaces_disk: false, running: None }
+        Self { number, clock, tasks, disk, kv, keeps_states, hides_states, running: None }
     }
 }
 
@@ -227,7 +225,6 @@ impl Cluster {
         config.sleep.background_wake_ups = Self::BACKGROUND_WAKE_UPS;
         config.bootstrap.kafka_endpoints =
             vec![v1::KafkaEndpoint { listener: "DEFAULT".to_owned(), address: format!("node-{id}:9092") }];
-        config.bootstrap.replaces_disk = self.nodes[&id].replaces_disk;
         config
     }
 
@@ -311,10 +308,12 @@ impl Cluster {
         (node.disk, node.kv) = (disk, Arc::new(MemoryKv::new()));
     }
 
-    /// Configures the node, from its next start on, with the confirmation that its former disk
-    /// is lost.
-    pub(crate) fn confirm_lost_disk(&mut self, id: u64) {
-        self.nodes.get_mut(&id).expect("a node").replaces_disk = true;
+    /// Confirms, through the node `via`, that the former disk of the waiting node `id` is lost.
+    pub(crate) async fn confirm_lost_disk(&self, via: u64, id: u64) {
+        let confirm = async |disk| self.node(via).confirm_disk_loss(NodeId::new(id), disk).await.ok();
+        let waiting = self.eventually("the node waits for a confirmation", async || confirm(None).await).await;
+        let disk = quipu_protocol::Incarnation::new(waiting.disk);
+        self.eventually("the loss is confirmed", async || confirm(Some(disk)).await).await;
     }
 
     /// If `keeps`, the node's metadata store refuses to remove the states of replicas, so that

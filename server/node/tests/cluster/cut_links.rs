@@ -53,7 +53,8 @@ async fn status_shows_a_detour_until_the_link_is_back_and_its_relay_may_not_stop
     cluster.eventually("all nodes are up", async || all_are_up().await.then_some(())).await;
 
     let needing = async |node| {
-        cluster.node(third).placement().may_stop(&BTreeSet::from([NodeId::new(node)])).await.expect("an answer").count
+        let answer = cluster.node(third).placement().may_stop(&BTreeSet::from([NodeId::new(node)])).await;
+        answer.expect("an answer").without_majority.unwrap_or_default().count
     };
     assert!(needing(third).await > 0, "the two others would be apart");
     assert_eq!(needing(apart).await, 0);

@@ -252,9 +252,7 @@ async fn second_lost_disk_is_replaced_early_only_if_an_operator_confirms_it() {
     cluster.start(5).await;
     let waiting = cluster.environment.clock.timeout(Duration::from_secs(2), cluster.node(5).ready()).await;
     waiting.expect_err("node 4, which was replaced last, does not vote");
-    cluster.kill(5);
-    cluster.confirm_lost_disk(5);
-    cluster.start(5).await;
+    cluster.confirm_lost_disk(1, 5).await;
     cluster.ready(5).await;
 }
 

@@ -2,6 +2,7 @@
 
 mod huge_pages;
 mod own_certificates;
+mod rejoining;
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -144,6 +145,11 @@ async fn serve(
     let mut signals = Signals::listen()?;
     system::raise_descriptor_limit();
     let mut outside = system::environment(&directory, config.settings(), quipu_rocksdb::OPEN)?;
+    let rejoins = config.settings().rejoin_after_removal == 1;
+    if rejoins {
+        let failed = |error| format!("cannot delete the data of a removed node in {}: {error}", directory.display());
+        rejoining::empty_if_removed(&directory).map_err(failed)?;
+    }
     outside.log_filter = Some(log_filter);
     outside.version = Some(quipu::this_build::version_of_node());
     let environment = outside.environment.clone();
@@ -193,6 +199,10 @@ async fn serve(
         signal = signals.next() => tracing::warn!(signal, "stopping at once, after a second signal"),
     }
     match failure {
+        Some(failure) if failure.is_removed && rejoins => {
+            rejoining::mark_removed(&directory)?;
+            Err("this node was removed from its cluster. Its next start deletes its data, and waits until it may return".into())
+        }
         // The message names the directory, because some errors tell the operator to remove it.
         Some(failure) => Err(format!("{failure} (data directory: {})", directory.display()).into()),
         None => Ok(()),

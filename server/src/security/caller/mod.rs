@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quipu_protocol::access::{Action, KeyId};
-use quipu_protocol::{NodeId, UserName, v1};
+use quipu_protocol::transport::CertifiedNode;
+use quipu_protocol::{UserName, v1};
 use quipu_state::{AccessRules, Owner, Rights};
 
 use super::audit::{Event, Outcome};
@@ -26,6 +27,9 @@ const CALLS_OF_NODES: [&str; 6] = [
     "quipu.v1.Records/Offsets",
     "quipu.v1.Records/Resolve",
 ];
+
+/// The calls with which a node asks if it may stop. Their answers name no log to it.
+const MAY_STOP_CALLS: [&str; 2] = ["quipu.v1.Placement/MayStop", "GET /may-stop"];
 
 /// The sender of a call. It contains `None` on a node without TLS, where every check passes.
 #[derive(Clone)]
@@ -89,7 +93,7 @@ impl Caller {
     }
 
     /// The node in the caller's certificate.
-    pub(crate) fn node(&self) -> Option<NodeId> {
+    pub(crate) fn node(&self) -> Option<CertifiedNode> {
         if let Some(Principal::Node(node)) = self.principal() { Some(*node) } else { None }
     }
 
@@ -211,7 +215,8 @@ impl CheckedCall {
         }
     }
 
-    /// Returns true for the calls between nodes, and for those with which a node appends to the audit log.
+    /// Returns true for the calls between nodes, and for those with which a node appends to the audit log or asks if
+    /// it may stop.
     fn is_allowed_for_node(&self, need: &Need) -> bool {
         // Both the call's name and its actions are checked. The name comes from the wire protocol, and the actions from
         // the table of permissions.
@@ -220,6 +225,7 @@ impl CheckedCall {
             Need::Node | Need::Login => true,
             Need::Log([Action::Append | Action::Monitor], log) => log.is_audit() && is_call_of_nodes(),
             Need::AnyLog([Action::Append]) => is_call_of_nodes(),
+            Need::AnyLog([Action::Monitor]) | Need::Metrics => MAY_STOP_CALLS.contains(&self.call.as_str()),
             _ => false,
         }
     }

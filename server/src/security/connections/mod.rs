@@ -6,7 +6,7 @@
 
 mod connection;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -24,6 +24,7 @@ use self::connection::LoginEnd;
 use super::kafka_listener::KafkaListener;
 use super::{Principal, count};
 use crate::config::Settings;
+use crate::listener::Newcomers;
 
 pub(crate) use connection::{Connection, Port};
 pub(super) use connection::{Login, Rejection, Validity, VerifiedSecret};
@@ -66,7 +67,7 @@ struct Open {
     last_number: u64,
     by_number: BTreeMap<u64, Arc<Connection>>,
     /// Connections without a login, for each [`Port`].
-    pending: [Pending; 2],
+    pending: [Newcomers; 2],
     /// Connections of each user, for each [`Port`].
     by_user: BTreeMap<UserName, [u64; 2]>,
     /// Sum of `by_user`.
@@ -77,13 +78,6 @@ struct Open {
     next_end: Option<Timestamp>,
     /// Version of the trusted CAs when the logins were last checked.
     trust_version: u64,
-}
-
-/// Numbers of the connections without a login. The lowest is the oldest.
-#[derive(Default)]
-struct Pending {
-    all: BTreeSet<u64>,
-    by_address: BTreeMap<IpAddr, BTreeSet<u64>>,
 }
 
 impl Connections {
@@ -165,21 +159,17 @@ impl Connections {
             open.close(oldest);
         }
         let registration = self.add(&mut open, from, port, listener);
-        let pending = &mut open.pending[port as usize];
-        pending.all.insert(registration.client.number);
-        pending.by_address.entry(from.ip()).or_default().insert(registration.client.number);
+        open.pending[port as usize].insert(from.ip(), registration.client.number);
         registration
     }
 
     /// Returns the connection that has to make room for a new one from `address`, if a limit is reached.
-    fn displaced(&self, pending: &Pending, address: IpAddr, port: Port) -> Option<u64> {
-        if let Some(from_address) = pending.by_address.get(&address)
-            && from_address.len() as u64 >= self.max_pending_of_address(port)
-        {
-            return from_address.first().copied();
+    fn displaced(&self, pending: &Newcomers, address: IpAddr, port: Port) -> Option<u64> {
+        if pending.count_from(address) >= self.max_pending_of_address(port) {
+            return pending.oldest_from(address);
         }
-        if pending.all.len() as u64 >= self.max_pending(port) {
-            return pending.all.first().copied();
+        if pending.count() >= self.max_pending(port) {
+            return pending.first_to_close();
         }
         None
     }
@@ -248,7 +238,7 @@ impl Connections {
         if open.iter().sum::<u64>() >= limit {
             return Err(Rejection::TooManyConnections(limit));
         }
-        // A user gets a quarter of the HTTP connections, because the probes of an orchestrator need some too.
+        // A user gets a quarter of the HTTP connections, so that others can load pages and metrics too.
         let http_limit = self.settings.http_connections.div_ceil(4);
         if port == Port::Http && open[port as usize] >= http_limit && !rules.is_administrator(user) {
             return Err(Rejection::TooManyConnections(http_limit));
@@ -284,7 +274,7 @@ impl Connections {
             (None, Principal::Plaintext) => open.plaintext += u64::from(client.port == Port::Grpc),
             (None, Principal::Node(_)) => {}
         }
-        open.pending[client.port as usize].remove(client);
+        open.pending[client.port as usize].remove(client.from.ip(), client.number);
         open.next_end = earlier(open.next_end, end);
         *client.login.lock() = Some(login);
         client.logged_in.cancel();
@@ -347,7 +337,7 @@ impl Connections {
 
     /// Number of gRPC connections without a login, and its limit.
     pub(crate) fn pending(&self) -> (u64, u64) {
-        (self.open.lock().pending[Port::Grpc as usize].all.len() as u64, self.max_pending(Port::Grpc))
+        (self.open.lock().pending[Port::Grpc as usize].count(), self.max_pending(Port::Grpc))
     }
 
     /// Returns the reason why other nodes and clients would refuse this node's certificate; `None` if it is valid.
@@ -388,7 +378,7 @@ impl Open {
         let Some(client) = self.by_number.remove(&number) else { return };
         client.closed.cancel();
         match client.login().map(|login| login.principal) {
-            None => self.pending[client.port as usize].remove(&client),
+            None => self.pending[client.port as usize].remove(client.from.ip(), number),
             Some(Principal::User(name)) => {
                 self.user_connections -= 1;
                 let counts = self.by_user.entry(name.clone()).or_default();
@@ -399,18 +389,6 @@ impl Open {
             }
             Some(Principal::Plaintext) => self.plaintext -= u64::from(client.port == Port::Grpc),
             Some(Principal::Node(_)) => {}
-        }
-    }
-}
-
-impl Pending {
-    fn remove(&mut self, client: &Connection) {
-        self.all.remove(&client.number);
-        if let Some(from_address) = self.by_address.get_mut(&client.from.ip()) {
-            from_address.remove(&client.number);
-            if from_address.is_empty() {
-                self.by_address.remove(&client.from.ip());
-            }
         }
     }
 }

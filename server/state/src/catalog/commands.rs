@@ -23,7 +23,8 @@ pub fn register(from: &peer::Introduction) -> Command {
         boot: from.boot,
         zone: from.zone.clone(),
         kafka_endpoints: from.kafka_endpoints.clone(),
-        replaces_disk: from.replaces_disk,
+        replaces_disk: false,
+        follows_removal: from.follows_removal,
     })
 }
 

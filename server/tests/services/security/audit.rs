@@ -133,7 +133,8 @@ async fn node_only_appends_to_the_audit_log() {
     admitted.sort();
     assert_eq!(
         admitted.join(" "),
-        "Cluster/AllocateProducer Cluster/ListLogs Records/Append Records/AppendOne Records/Offsets Records/Resolve"
+        "Cluster/AllocateProducer Cluster/ListLogs Placement/MayStop Records/Append Records/AppendOne Records/Offsets \
+         Records/Resolve"
     );
 }
 

@@ -152,6 +152,7 @@ async fn every_call_without_the_permission_is_denied_and_audited() {
         close_session CloseWriterSessionRequest {}
         describe_placement DescribePlacementRequest {}
         change_node ChangeNodeRequest {}
+        confirm_disk_loss ConfirmDiskLossRequest {}
         may_stop MayStopRequest {}
         move_log MoveLogRequest { log: LOG }
         cancel_move CancelMoveRequest { log: LOG }
@@ -160,6 +161,7 @@ async fn every_call_without_the_permission_is_denied_and_audited() {
         plan_rebalance RebalanceRequest {}
         rebalance RebalanceRequest {}
         change_log_filter ChangeLogFilterRequest {}
+        create_cluster CreateClusterRequest {}
         inspect_logs InspectLogsRequest {}
         inspect_node InspectNodeRequest {}
         report_backup BackupReport {}

@@ -105,3 +105,31 @@ async fn allowed_plaintext_client_cannot_plant_a_user_by_posing_as_a_node() {
     );
     assert_eq!(within(cluster.access().users()).await.expect("are listed"), []);
 }
+
+#[tokio::test]
+async fn node_may_ask_if_it_may_stop_and_learns_no_names() {
+    let cluster = Cluster::start().await;
+    cluster.create_log(LOG).await;
+    let (status, text) = cluster.as_node(1).get("http:1", "/may-stop").await;
+    assert!(status == 200 && !text.contains(LOG), "{text}");
+    assert!(cluster.admin.get("http:1", "/may-stop").await.1.contains(LOG));
+    assert_eq!(cluster.as_node(1).get("http:1", "/metrics").await.0, 403);
+
+    let check = within(cluster.as_node(1).client().placement().may_stop(&[1].map(quipu_sdk::NodeId::new))).await;
+    let interrupted = check.expect("is allowed").interrupted;
+    assert!(interrupted.count > 0 && interrupted.first.iter().all(|group| group.name != LOG), "{interrupted:?}");
+}
+
+#[tokio::test]
+async fn nodes_that_share_one_certificate_form_a_cluster() {
+    let mut cluster = Cluster::without_nodes();
+    let nodes = [1, 2, 3];
+    for node in nodes {
+        cluster.add(node, &quipu_protocol::access::Subject::AnyNode, &nodes, &[]).await.expect("the node starts");
+    }
+    for server in &cluster.servers {
+        within(server.ready()).await.expect("the node takes part");
+    }
+    cluster.create_log(LOG).await;
+    cluster.user("ann", &[]).await;
+}

@@ -29,9 +29,9 @@ pub struct Introduction {
     /// The last starts of the data directory, this one included.
     #[prost(message, repeated, tag = "90")]
     pub starts: ::prost::alloc::vec::Vec<DiskStart>,
-    /// The operator has confirmed that the node's former data directory is gone.
+    /// True if the node has emptied its data directory after its removal, and has not joined since.
     #[prost(bool, tag = "91")]
-    pub replaces_disk: bool,
+    pub follows_removal: bool,
     /// Its zone; empty for none.
     #[prost(string, tag = "100")]
     pub zone: ::prost::alloc::string::String,
@@ -154,8 +154,7 @@ pub mod refusal {
         /// The caller's disk is older than one that its node number has used since: it was
         /// replaced, or restored from an old image.
         OlderDisk = 2,
-        /// The answering node has no cluster yet, or cannot reach a majority of it. The only
-        /// temporary reason.
+        /// The answering node has no cluster yet, or cannot reach a majority of it.
         NotNow = 3,
         /// The message is malformed, or meant for another node.
         Malformed = 4,
@@ -169,6 +168,10 @@ pub mod refusal {
         Removed = 8,
         /// The node is running with another data directory.
         DiskInUse = 90,
+        /// The caller's new disk would replace one on which a log depends. An operator has to confirm its loss.
+        LossNotConfirmed = 9,
+        /// The caller was removed, and has emptied its disk. An operator has to resume it.
+        NotResumed = 10,
     }
     impl Reason {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -187,6 +190,8 @@ pub mod refusal {
                 Self::NotLeader => "REASON_NOT_LEADER",
                 Self::Removed => "REASON_REMOVED",
                 Self::DiskInUse => "REASON_DISK_IN_USE",
+                Self::LossNotConfirmed => "REASON_LOSS_NOT_CONFIRMED",
+                Self::NotResumed => "REASON_NOT_RESUMED",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -202,6 +207,8 @@ pub mod refusal {
                 "REASON_NOT_LEADER" => Some(Self::NotLeader),
                 "REASON_REMOVED" => Some(Self::Removed),
                 "REASON_DISK_IN_USE" => Some(Self::DiskInUse),
+                "REASON_LOSS_NOT_CONFIRMED" => Some(Self::LossNotConfirmed),
+                "REASON_NOT_RESUMED" => Some(Self::NotResumed),
                 _ => None,
             }
         }
@@ -362,6 +369,9 @@ pub struct NodeReport {
     pub selected: ::prost::alloc::vec::Vec<LogSize>,
     #[prost(message, repeated, tag = "9")]
     pub contents: ::prost::alloc::vec::Vec<::quipu_protocol::v1::LogContent>,
+    /// Nodes that have lately asked this one to join, and wait for an operator.
+    #[prost(message, repeated, tag = "10")]
+    pub waiting_nodes: ::prost::alloc::vec::Vec<::quipu_protocol::v1::WaitingNode>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LogSize {

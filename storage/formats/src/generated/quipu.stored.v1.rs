@@ -523,6 +523,9 @@ pub struct RemovedNode {
     pub id: u64,
     #[prost(uint64, repeated, tag = "2")]
     pub disks: ::prost::alloc::vec::Vec<u64>,
+    /// True if an operator has allowed the node to return with an emptied disk.
+    #[prost(bool, tag = "3")]
+    pub is_resumed: bool,
 }
 /// See quipu.v1.ChangeNodeRequest.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -672,6 +675,9 @@ pub struct RegisterNode {
     pub replaces_disk: bool,
     #[prost(message, repeated, tag = "7")]
     pub kafka_endpoints: ::prost::alloc::vec::Vec<::quipu_protocol::v1::KafkaEndpoint>,
+    /// See quipu.peer.v1.Introduction.
+    #[prost(bool, tag = "8")]
+    pub follows_removal: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateLog {

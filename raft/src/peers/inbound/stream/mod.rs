@@ -22,6 +22,7 @@ use futures_util::{FutureExt, StreamExt};
 use prost::Message;
 use quipu_formats::peer::{self, Frame, Piece, Refusal, Reply, Request, frame, refusal as refused, reply, request};
 use quipu_protocol::NodeId;
+use quipu_protocol::transport::CertifiedNode;
 use quipu_storage::journal::ReplicaKey;
 use tokio::sync::mpsc;
 use tonic::Streaming;
@@ -43,7 +44,7 @@ use crate::peers::{DiskReports, Peers, check_format, refusal};
 pub async fn serve(
     peers: Arc<Peers>,
     stream_kind: StreamKind,
-    certified: Option<NodeId>,
+    certified: Option<CertifiedNode>,
     inbound: Streaming<Frame>,
     outbound: bundles::Sender,
 ) {
@@ -58,7 +59,7 @@ pub async fn serve(
 async fn serve_stream(
     peers: Arc<Peers>,
     stream_kind: StreamKind,
-    certified: Option<NodeId>,
+    certified: Option<CertifiedNode>,
     mut inbound: Streaming<Frame>,
     outbound: bundles::Sender,
 ) {
@@ -97,16 +98,16 @@ async fn serve_stream(
 }
 
 /// Checks the certificate, the formats, the cluster and the disk of a peer.
-fn admit(peers: &Peers, certified: Option<NodeId>, from: &peer::Introduction) -> Result<DiskReports, Refusal> {
+fn admit(peers: &Peers, certified: Option<CertifiedNode>, from: &peer::Introduction) -> Result<DiskReports, Refusal> {
     check_certificate(certified, from)?;
     check_format(from)?;
     peers.admit(from)
 }
 
 /// Checks that a peer introduces itself as the node in its certificate.
-pub fn check_certificate(certified: Option<NodeId>, from: &peer::Introduction) -> Result<(), Refusal> {
+pub fn check_certificate(certified: Option<CertifiedNode>, from: &peer::Introduction) -> Result<(), Refusal> {
     match certified {
-        Some(node) if node.get() != from.node => {
+        Some(node) if !node.covers(NodeId::new(from.node)) => {
             let message = format!("the certificate of node {node} cannot act as node {}", from.node);
             Err(refusal(refused::Reason::Malformed, message))
         }

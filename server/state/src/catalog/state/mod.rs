@@ -66,6 +66,8 @@ pub struct Catalog {
     pub(super) nodes: BTreeMap<NodeId, CatalogNode>,
     /// Disks of removed nodes, which are refused for good.
     pub(super) removed: BTreeMap<NodeId, BTreeSet<Incarnation>>,
+    /// The removed nodes that an operator has allowed to return with an emptied disk.
+    pub(super) resumed: BTreeSet<NodeId>,
     /// Logs and coordinators. They are boxed, because ascending keys leave half of a tree's slots empty.
     pub(super) logs: BTreeMap<LogId, Box<CatalogLog>>,
     /// Logs by name, without coordinators. Derived from `logs`.
@@ -116,6 +118,7 @@ impl Default for Catalog {
             origins: Vec::new(),
             nodes: BTreeMap::new(),
             removed: BTreeMap::new(),
+            resumed: BTreeSet::new(),
             logs: BTreeMap::new(),
             moving: BTreeSet::new(),
             reassignments: BTreeMap::new(),

@@ -8,6 +8,9 @@
 //!
 //! Any node that has not been removed can become active again. A drain ends when the node has no
 //! replica, and the catalog's leader reports that it does not vote any more.
+//!
+//! A removed node that empties its own disk would join again at once, and undo its removal. So it is admitted only
+//! after an operator has *resumed* it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,6 +53,16 @@ impl Catalog {
         self.removed.get(&node).is_some_and(|disks| disks.contains(&disk))
     }
 
+    /// True if `node` was removed, and has neither returned nor been resumed.
+    pub fn awaits_resumption(&self, node: NodeId) -> bool {
+        self.is_removed(node) && !self.resumed.contains(&node)
+    }
+
+    /// True if `node` was removed, and has not returned.
+    pub fn is_removed(&self, node: NodeId) -> bool {
+        !self.nodes.contains_key(&node) && self.removed.contains_key(&node)
+    }
+
     /// Returns the nodes whose drain can be finished: the catalog wants neither a replica nor a voter on them any more.
     pub fn emptied_nodes(&self) -> impl Iterator<Item = NodeId> {
         let leaving =
@@ -80,9 +93,11 @@ impl Catalog {
         let phase = NodePhase::try_from(request.phase).ok().filter(|phase| *phase != NodePhase::Drained);
         let phase =
             phase.ok_or_else(|| ApiError::invalid_argument("phase", "expected active, draining or removing"))?;
-        let is_removed_already = !self.nodes.contains_key(&id) && self.removed.contains_key(&id);
-        if phase == NodePhase::Removing && is_removed_already {
-            return Ok(false);
+        if self.is_removed(id) && phase == NodePhase::Active {
+            return Ok(self.resumed.insert(id));
+        }
+        if self.is_removed(id) && phase == NodePhase::Removing {
+            return Ok(self.resumed.remove(&id));
         }
         let node = self.node_named("node", id)?;
         let successor = node_or_none(request.successor).filter(|_| phase != NodePhase::Active);
@@ -192,8 +207,10 @@ impl Catalog {
         } else {
             // The list of removed nodes is bounded. A disk that drops out of it is still refused, because the catalog
             // does not know it.
-            if self.removed.len() as u64 >= MAX_NODES {
-                self.removed.pop_first();
+            if self.removed.len() as u64 >= MAX_NODES
+                && let Some((forgotten, _)) = self.removed.pop_first()
+            {
+                self.resumed.remove(&forgotten);
             }
             self.removed.entry(id).or_default().extend(node.retired.into_iter().chain([node.incarnation]));
         }

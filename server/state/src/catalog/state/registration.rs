@@ -47,6 +47,10 @@ impl Catalog {
         if self.has_removed(id, incarnation) {
             return refuse(refusal::Reason::Removed, &format!("node {id} was removed from the cluster"));
         }
+        if registration.follows_removal && self.awaits_resumption(id) {
+            let message = format!("node {id} was removed from the cluster: `quipu node resume {id}` lets it return");
+            return refuse(refusal::Reason::NotResumed, &message);
+        }
         if !self.nodes.contains_key(&id) && self.nodes.len() as u64 >= MAX_NODES {
             return Outcome::Error(ApiError::too_large("max_nodes", MAX_NODES, MAX_NODES + 1));
         }
@@ -109,6 +113,7 @@ impl Catalog {
             is_dead: false,
         };
         self.nodes.insert(id, node);
+        self.resumed.remove(&id);
         self.choose_voters(|_| true, None);
         self.complete_internal_groups();
         self.grow_default_replicas();

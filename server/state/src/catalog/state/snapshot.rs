@@ -47,6 +47,7 @@ impl Catalog {
         let removed = |(id, disks): (&NodeId, &BTreeSet<Incarnation>)| stored::RemovedNode {
             id: id.get(),
             disks: disks.iter().map(|disk| disk.get()).collect(),
+            is_resumed: self.resumed.contains(id),
         };
         let (topics, deleted_topics, topic_defaults) = self.topics.to_stored();
         let snapshot = stored::Catalog {
@@ -108,7 +109,11 @@ impl Catalog {
             catalog.nodes.insert(NodeId::new(node.id), CatalogNode::from_stored(node));
         }
         for node in snapshot.removed {
-            catalog.removed.insert(NodeId::new(node.id), node.disks.into_iter().map(Incarnation::new).collect());
+            let id = NodeId::new(node.id);
+            catalog.removed.insert(id, node.disks.into_iter().map(Incarnation::new).collect());
+            if node.is_resumed {
+                catalog.resumed.insert(id);
+            }
         }
         for log in snapshot.logs {
             let id = LogId::new(log.id);

@@ -1,5 +1,8 @@
 //! `quipu node`: lists, drains and removes nodes, and tells if they may stop.
 
+mod disk_loss;
+mod may_stop;
+
 use std::io::Write as _;
 
 use clap::{Args, Subcommand};
@@ -11,9 +14,8 @@ use quipu_sdk::{
 };
 use serde_json::{Value, json};
 
-use crate::moves::{self, POLL_INTERVAL, Progress};
+use crate::moves::{self, Progress};
 use crate::policy::{self, PolicyArguments};
-use crate::report;
 
 /// List, drain, remove and replace nodes, and ask if they may stop.
 ///
@@ -37,7 +39,8 @@ pub(crate) enum NodeCommand {
     Drain(LeaveArguments),
     /// End the drain or the removal of a node, so that it gets replicas again.
     ///
-    /// Moves that have begun are finished.
+    /// Moves that have begun are finished. A node that has been removed may join again, once it has emptied its
+    /// data directory (raft.rejoin_after_removal).
     Resume {
         /// Number of the node.
         #[arg(value_parser = number)]
@@ -60,20 +63,17 @@ pub(crate) enum NodeCommand {
         #[arg(long, value_name = "N", value_parser = number)]
         with: NodeId,
     },
-    /// Tell if nodes may stop without any log losing its majority.
+    /// Make the nodes 1 to N the members of the cluster, as an orchestrator numbers them.
     ///
-    /// Changes nothing. Ends with 0 for yes. Ends with 1 for no, and names the logs. Nodes that are down, and
-    /// replicas that have not caught up, do not count for a majority. The answer reserves nothing: ask once
-    /// for all nodes that will stop together.
-    #[command(after_help = "Example:\n  quipu node may-stop 2 --wait && systemctl restart quipu")]
-    MayStop {
-        /// Numbers of the nodes.
-        #[arg(required = true, value_name = "NODE", value_delimiter = ',', value_parser = number)]
-        nodes: Vec<NodeId>,
-        /// Wait until the answer is yes, without a time limit.
-        #[arg(long)]
-        wait: bool,
+    /// Drains and removes the nodes above N, and waits for that. Lets removed nodes up to N
+    /// return. Run it before an orchestrator changes the number of its processes. It starts and stops none itself.
+    Scale {
+        /// Number of nodes, from 1.
+        #[arg(value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+        count: u64,
     },
+    ConfirmLoss(disk_loss::ConfirmLossArguments),
+    MayStop(may_stop::MayStopArguments),
     Policy(PolicyArguments),
 }
 
@@ -95,9 +95,9 @@ enum Goal {
     Removed,
 }
 
-/// Parses the number of a node.
+/// Parses the number of a node, or the name of a host that ends with it.
 pub(crate) fn number(text: &str) -> Result<NodeId, &'static str> {
-    text.parse().ok().filter(|number| *number >= 1).map(NodeId::new).ok_or("expected the number of a node, from 1")
+    NodeId::of_host(text).ok_or("expected the number of a node, from 1")
 }
 
 impl NodeCommand {
@@ -111,7 +111,9 @@ impl NodeCommand {
             }
             Self::Resume { node } => {
                 placement.resume(node).await?;
-                Ok(writeln!(std::io::stdout(), "node {node} is active")?)
+                let is_member = placement.describe(None).await?.nodes.iter().any(|member| member.id == node);
+                let state = if is_member { "is active" } else { "may join again, with an empty data directory" };
+                Ok(writeln!(std::io::stdout(), "node {node} {state}")?)
             }
             Self::Remove(leave) => {
                 placement.remove(leave.node, None).await?;
@@ -122,9 +124,54 @@ impl NodeCommand {
                 leave.wait_until(Goal::Removed, client, environment).await
             }
             Self::Policy(arguments) => policy::run(&arguments, client).await,
-            Self::MayStop { nodes, wait } => may_stop(&nodes, wait, client, environment).await,
+            Self::Scale { count } => scale(NodeId::new(count), client, environment).await,
+            Self::ConfirmLoss(arguments) => disk_loss::confirm(&arguments, client).await,
+            Self::MayStop(arguments) => may_stop::ask(&arguments, client, environment).await,
         }
     }
+}
+
+/// Makes the nodes up to `last` the members.
+///
+/// 1. The nodes above `last` are drained, all at once, so that no replica moves to a node that leaves too. If the
+///    cluster refuses one drain, the others are taken back.
+/// 2. Those nodes are removed. Ones that were removed before lose their permission to return.
+/// 3. Removed nodes up to `last` get that permission.
+async fn scale(last: NodeId, client: &Client, environment: &Environment) -> Result<(), Failure> {
+    let placement = client.placement();
+    let PlacementDescription { nodes, removed_nodes, .. } = placement.describe(None).await?;
+    let (surplus, staying): (Vec<NodePlacement>, Vec<NodePlacement>) =
+        nodes.into_iter().partition(|node| node.id > last);
+    // An earlier command may have been interrupted while it removed a node that is now to stay.
+    for node in staying.iter().filter(|node| node.phase == NodePhase::Removing) {
+        placement.resume(node.id).await?;
+    }
+
+    let mut drained = Vec::new();
+    for node in surplus.iter().rev().filter(|node| node.phase == NodePhase::Active) {
+        if let Err(refusal) = placement.drain(node.id).await {
+            for earlier in drained {
+                placement.resume(earlier).await?;
+            }
+            return Err(refusal.into());
+        }
+        drained.push(node.id);
+    }
+
+    for node in surplus.iter().rev() {
+        placement.remove(node.id, None).await?;
+    }
+    for node in surplus.iter().rev() {
+        LeaveArguments { node: node.id, no_wait: false }.wait_until(Goal::Removed, client, environment).await?;
+    }
+    for node in removed_nodes {
+        if node > last {
+            placement.remove(node, None).await?;
+        } else if placement.resume(node).await? {
+            writeln!(std::io::stdout(), "node {node} may be a member again")?;
+        }
+    }
+    Ok(writeln!(std::io::stdout(), "the cluster has no node above {last}")?)
 }
 
 impl LeaveArguments {
@@ -214,43 +261,15 @@ fn list(placement: &PlacementDescription, json: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Succeeds if every log keeps its majority without `nodes`. With `wait`, repeats the question until that is so, and
-/// reports each new reason against it.
-async fn may_stop(nodes: &[NodeId], wait: bool, client: &Client, environment: &Environment) -> Result<(), Failure> {
-    let numbers: Vec<String> = nodes.iter().map(ToString::to_string).collect();
-    let subject = format!("{} {}", if nodes.len() == 1 { "node" } else { "nodes" }, numbers.join(", "));
-    let mut reported = None;
-    loop {
-        let failure = match client.placement().may_stop(nodes).await {
-            Ok(groups) if groups.count == 0 => return Ok(writeln!(std::io::stdout(), "{subject} may stop")?),
-            Ok(groups) => Failure::Refused(format!("{subject} may not stop: {}", without_majority(&groups))),
-            Err(error) if error.is_retryable() => error.into(),
-            Err(error) => return Err(error.into()),
-        };
-        if !wait {
-            return Err(failure);
-        }
-        let message = failure.message().unwrap_or_default().to_owned();
-        if reported.as_ref() != Some(&message) {
-            report(&message);
-            reported = Some(message);
-        }
-        environment.clock.sleep(POLL_INTERVAL).await;
-    }
-}
-
-/// Lists the `groups` that would lose their majority, each with its reason.
-fn without_majority(groups: &GroupProblems) -> String {
+/// Lists `groups` on lines of their own, each with its reason.
+fn listed(groups: &GroupProblems) -> String {
     let mut lines = String::new();
     for group in &groups.first {
         lines += &format!("\n  {}: {}", group.name, group.reason);
     }
     let unnamed = groups.count.saturating_sub(groups.first.len() as u64);
-    if unnamed > 0 {
+    if unnamed > 0 && !groups.first.is_empty() {
         lines += &format!("\n  and {unnamed} more");
     }
-    format!(
-        "{} would have no majority{lines}",
-        counted(groups.count, "log or internal group", "logs and internal groups")
-    )
+    lines
 }

@@ -3,19 +3,22 @@
 //! ```text
 //!   GET /metrics   what Prometheus scrapes (OpenMetrics text)
 //!   GET /healthz   200 while the process is well, 503 once it cannot go on
+//!   GET /serving   200 while clients should be sent to the node, else 503
 //!   GET /readyz    200 while the node can stand in for another one, else 503
 //!   GET /may-stop  200 if no group would lose its majority without this node, else 503;
 //!                  `?nodes=1,2` asks about other nodes
 //!   all others     the mounted pages
 //! ```
 //!
-//! With TLS, `/metrics` needs a login, unless it has an address of its own. The two probes stay open,
+//! With TLS, `/metrics` needs a login, unless it has an address of its own. The three probes stay open,
 //! also in plaintext, and give their reasons only to a caller that may read the metrics. `/may-stop` needs
-//! that login, because it asks all nodes.
+//! that login or a node's certificate, because it asks all nodes.
 //!
 //! The other answers come from memory, without requests to other nodes. Each connection carries one request,
 //! and one task serves all connections. The size of a request's headers, the duration of a
-//! connection and the number of connections are limited.
+//! connection and the number of connections are limited. Probes share no limit with other requests: see [`admission`].
+
+mod admission;
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -38,6 +41,7 @@ use quipu_protocol::v1::error::Kind;
 use quipu_protocol::{NodeId, v1};
 use tokio_util::sync::CancellationToken;
 
+use self::admission::{Admission, Ticket};
 use crate::health::Health;
 use crate::listener::{self, ConnectionLimit};
 use crate::metrics::MetricsSnapshot;
@@ -81,7 +85,7 @@ enum Endpoint {
     Probe(Probe),
 }
 
-/// Answers `/healthz` or `/readyz`.
+/// Answers `/healthz`, `/serving` or `/readyz`.
 type Probe = fn(&HttpState) -> Response<Full<Bytes>>;
 
 impl Endpoint {
@@ -90,6 +94,7 @@ impl Endpoint {
             ("/metrics", _) => Some(Self::Metrics),
             ("/may-stop", Paths::All) => Some(Self::MayStop),
             ("/healthz", Paths::All) => Some(Self::Probe(healthz)),
+            ("/serving", Paths::All) => Some(Self::Probe(serving)),
             ("/readyz", Paths::All) => Some(Self::Probe(readyz)),
             _ => None,
         }
@@ -104,11 +109,15 @@ pub(crate) async fn serve(
     state: Arc<HttpState>,
     severed: CancellationToken,
 ) {
-    let permits = match state.paths {
+    let limit = state.shared.settings.http_connections;
+    let places = match state.paths {
         Paths::All => state.shared.http_connections.clone(),
-        Paths::OpenMetrics => ConnectionLimit::new("http_connections", state.shared.settings.http_connections),
+        Paths::OpenMetrics => ConnectionLimit::new("http_connections", limit),
     };
-    let arriving = listener::connections(listener, &environment, permits, severed.clone());
+    let admission = Admission::new(places, limit);
+    // The admission limits the connections, by closing other ones than the newest.
+    let unlimited = ConnectionLimit::new("http_connections", u64::MAX);
+    let arriving = listener::connections(listener, &environment, unlimited, severed.clone());
     let mut arriving = std::pin::pin!(arriving);
     let mut open = FuturesUnordered::new();
     loop {
@@ -117,7 +126,10 @@ pub(crate) async fn serve(
             () = severed.cancelled() => return,
             Some(()) = open.next() => {}
             arrived = arriving.next() => match arrived {
-                Some(Ok(connection)) => open.push(answer_one(connection, &environment, Arc::clone(&state))),
+                Some(Ok(connection)) => {
+                    let ticket = admission.arrive(connection.peer_address().ip());
+                    open.push(answer_one(connection, ticket, &environment, Arc::clone(&state)));
+                }
                 Some(Err(error)) => tracing::debug!(%error, "an HTTP connection failed"),
                 None => return,
             },
@@ -126,15 +138,23 @@ pub(crate) async fn serve(
 }
 
 /// Serves one request, then closes the connection.
-async fn answer_one(connection: Incoming, environment: &Environment, state: Arc<HttpState>) {
+async fn answer_one(connection: Incoming, ticket: Ticket, environment: &Environment, state: Arc<HttpState>) {
     let limit = Duration::from_millis(state.shared.settings.http_connection_ms);
     let connection =
         Accepted::new(state.shared.security.as_ref().filter(|_| state.paths == Paths::All), connection, Port::Http);
     let client = connection.client();
+    let displaced = ticket.displaced.clone();
     let service = service_fn(move |request: Request<Body>| {
         let state = Arc::clone(&state);
         let client = client.clone();
-        async move { Ok::<_, Infallible>(answer(&state, client, request).await) }
+        let is_probe = matches!(Endpoint::at(request.uri().path(), state.paths), Some(Endpoint::Probe(_)));
+        let is_admitted = is_probe || ticket.take_place();
+        async move {
+            if !is_admitted {
+                return Ok(text(StatusCode::SERVICE_UNAVAILABLE, "too many requests are in progress: try again\n"));
+            }
+            Ok::<_, Infallible>(answer(&state, client, request).await)
+        }
     });
     let served = http1::Builder::new()
         .keep_alive(false)
@@ -145,9 +165,10 @@ async fn answer_one(connection: Incoming, environment: &Environment, state: Arc<
         // The date would come from the operating system's clock.
         .auto_date_header(false)
         .serve_connection(TokioIo::new(connection), service);
-    match environment.clock.timeout(limit, served).await {
-        Ok(Ok(())) => {}
-        Ok(Err(error)) => tracing::debug!(%error, "an HTTP connection broke"),
+    match environment.clock.timeout(limit, displaced.run_until_cancelled(served)).await {
+        Ok(Some(Ok(()))) => {}
+        Ok(None) => tracing::debug!("an HTTP connection without a request has made room for another one"),
+        Ok(Some(Err(error))) => tracing::debug!(%error, "an HTTP connection broke"),
         Err(_) => tracing::debug!(limit_ms = limit.as_millis(), "an HTTP connection took too long"),
     }
 }
@@ -163,7 +184,7 @@ async fn answer(state: &HttpState, client: Option<Arc<Connection>>, request: Req
         return match (state.paths, state.pages.get()) {
             (Paths::All, Some(pages)) => page(state, pages, client, Request::from_parts(request, body)).await,
             (Paths::All, None) => {
-                text(StatusCode::NOT_FOUND, "not found: expected /metrics, /healthz, /readyz or /may-stop\n")
+                text(StatusCode::NOT_FOUND, "not found: expected /metrics, /healthz, /serving, /readyz or /may-stop\n")
             }
             (Paths::OpenMetrics, _) => text(StatusCode::NOT_FOUND, "not found: expected /metrics\n"),
         };
@@ -175,15 +196,13 @@ async fn answer(state: &HttpState, client: Option<Arc<Connection>>, request: Req
     }
 
     let header = request.headers.get(AUTHORIZATION).map(HeaderValue::as_bytes);
-    if matches!(endpoint, Endpoint::Metrics | Endpoint::MayStop)
-        && let Err(error) = authorize(state, client.clone(), header, path).await
-    {
-        return refusal(&error);
+    if let Endpoint::Probe(probe) = endpoint {
+        return answer_probe(state, probe, client, header, path).await;
     }
-    match endpoint {
-        Endpoint::Metrics => metrics(state).await,
-        Endpoint::MayStop => may_stop(state, request.uri.query()).await,
-        Endpoint::Probe(probe) => answer_probe(state, probe, client, header, path).await,
+    match authorize(state, client, header, path).await {
+        Ok(caller) if matches!(endpoint, Endpoint::MayStop) => may_stop(state, &caller, request.uri.query()).await,
+        Ok(_) => metrics(state).await,
+        Err(error) => refusal(&error),
     }
 }
 
@@ -238,10 +257,11 @@ async fn authorize(
     client: Option<Arc<Connection>>,
     header: Option<&[u8]>,
     path: &str,
-) -> Result<(), v1::Error> {
-    let Some((security, client)) = state.shared.security.clone().zip(client) else { return Ok(()) };
+) -> Result<Caller, v1::Error> {
+    let Some((security, client)) = state.shared.security.clone().zip(client) else { return Ok(Caller::UNCHECKED) };
     let caller = Caller::log_in(security, client, header, &format!("GET {path}")).await?;
-    caller.authorize(&Need::Metrics).await
+    caller.authorize(&Need::Metrics).await?;
+    Ok(caller)
 }
 
 fn refusal(error: &v1::Error) -> Response<Full<Bytes>> {
@@ -259,21 +279,29 @@ fn refusal(error: &v1::Error) -> Response<Full<Bytes>> {
 }
 
 /// Answers with the groups that would lose their majority, one in each line.
-async fn may_stop(state: &HttpState, query: Option<&str>) -> Response<Full<Bytes>> {
+async fn may_stop(state: &HttpState, caller: &Caller, query: Option<&str>) -> Response<Full<Bytes>> {
     let nodes = match query {
         Some(query) => parse_nodes(query),
         None => Some(BTreeSet::from([state.shared.node_id])),
     };
     let Some(nodes) = nodes else { return text(StatusCode::BAD_REQUEST, "expected a query such as nodes=1,2\n") };
     match state.shared.node.placement().may_stop(&nodes).await {
-        Ok(groups) if groups.count == 0 => text(StatusCode::OK, "yes\n"),
-        Ok(groups) => {
-            let named: Vec<String> =
-                groups.first.iter().map(|group| format!("{}: {}\n", group.name, group.reason)).collect();
-            text(
-                StatusCode::SERVICE_UNAVAILABLE,
-                format!("no: logs and internal groups without a majority: {}\n{}", groups.count, named.concat()),
-            )
+        Ok(v1::MayStopResponse { without_majority, interrupted }) => {
+            let list = |groups: v1::GroupProblems| {
+                let shown = groups.first.iter().filter(|group| caller.sees_group(&group.name));
+                let lines: Vec<String> = shown.map(|group| format!("{}: {}\n", group.name, group.reason)).collect();
+                format!("{}\n{}", groups.count, lines.concat())
+            };
+            if let Some(groups) = without_majority.filter(|groups| groups.count > 0) {
+                let body = format!("no: logs and internal groups without a majority: {}", list(groups));
+                return text(StatusCode::SERVICE_UNAVAILABLE, body);
+            }
+            match interrupted.filter(|groups| groups.count > 0) {
+                Some(groups) => {
+                    text(StatusCode::OK, format!("yes\nunavailable meanwhile, for lack of replicas: {}", list(groups)))
+                }
+                None => text(StatusCode::OK, "yes\n"),
+            }
         }
         Err(error @ PlacementError::Refused(_)) => text(StatusCode::BAD_REQUEST, format!("{error}\n")),
         Err(error @ PlacementError::Catalog(_)) => text(StatusCode::SERVICE_UNAVAILABLE, format!("no: {error}\n")),
@@ -307,8 +335,16 @@ fn failed_replicas(state: &HttpState) -> String {
         .collect()
 }
 
+fn serving(state: &HttpState) -> Response<Full<Bytes>> {
+    ok_unless(state.health.why_not_for_clients())
+}
+
 fn readyz(state: &HttpState) -> Response<Full<Bytes>> {
-    match state.health.why_not_ready() {
+    ok_unless(state.health.why_not_ready())
+}
+
+fn ok_unless(obstacle: Option<String>) -> Response<Full<Bytes>> {
+    match obstacle {
         None => text(StatusCode::OK, "ok\n"),
         Some(why) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
     }

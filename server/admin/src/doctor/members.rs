@@ -1,0 +1,64 @@
+//! Checks of the cluster's members: nodes that wait to join, and nodes that are drained.
+
+use quipu_output::counted;
+use quipu_sdk::{NodePhase, NodePlacement, WaitingNode};
+
+use super::finding::Finding;
+use super::finding::Severity::{Problem, Warning};
+use super::survey::Survey;
+use crate::status::waiting;
+
+/// Number of replicas that a new log gets if the cluster has enough active nodes.
+const DEFAULT_REPLICAS: usize = 3;
+
+pub(super) fn check(survey: &Survey) -> Vec<Finding> {
+    let mut findings: Vec<Finding> = survey.status.waiting_nodes.iter().map(waiting_node).collect();
+    findings.extend(survey.placement.iter().filter_map(|node| drained(node, survey)));
+    findings.extend(blocked_moves(survey));
+    findings
+}
+
+/// Reports a node that cannot join without an operator.
+fn waiting_node(node @ WaitingNode { id, .. }: &WaitingNode) -> Finding {
+    if node.was_removed {
+        return Warning
+            .of("removed-node", id, waiting(node))
+            .advice("It serves nothing. Stop its process, or let it return:", format!("quipu node resume {id}"));
+    }
+    Problem.of("empty-directory", id, waiting(node)).advice(
+        "A log may depend on its former one. Mount that if it still exists. Only if it is gone for good:",
+        format!("quipu node confirm-loss {id}"),
+    )
+}
+
+/// Reports a node that gets no replicas. That is a problem if new logs then get too few.
+fn drained(node @ NodePlacement { id, .. }: &NodePlacement, survey: &Survey) -> Option<Finding> {
+    let title = match node.phase {
+        NodePhase::Draining => format!("node {id} is being drained"),
+        NodePhase::Drained => format!("node {id} is drained"),
+        _ => return None,
+    };
+    let resume = format!("quipu node resume {id}");
+    let active = survey.placement.iter().filter(|other| other.phase == NodePhase::Active).count();
+    if active < DEFAULT_REPLICAS {
+        let replicas = counted(active as u64, "replica", "replicas");
+        let reason =
+            format!("New logs get only {replicas}, and survive the failure of no node. Add a node, or resume it:");
+        return Some(Problem.of("drained-node", id, title).advice(reason, resume));
+    }
+    Some(Warning.of("drained-node", id, title).advice("It gets no replicas. Remove it, or resume it:", resume))
+}
+
+/// Reports replicas that have to move, for example for a drain, and cannot.
+fn blocked_moves(survey: &Survey) -> Option<Finding> {
+    let is_emptying = |node: &NodePlacement| matches!(node.phase, NodePhase::Draining | NodePhase::Removing);
+    let node = survey.placement.iter().find(|node| is_emptying(node))?.id;
+    let example = survey.blocked.first.first()?;
+    let replicas = counted(survey.blocked.count, "replica", "replicas");
+    let title = format!("the drain of node {node} cannot end: {replicas} cannot move");
+    Some(
+        Warning
+            .of("stuck-drain", node, title)
+            .advice(format!("{}: {}.", example.name, example.reason), "quipu node list"),
+    )
+}
