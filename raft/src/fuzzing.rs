@@ -19,7 +19,7 @@ use quipu_storage::{Kv, MemoryDisk, MemoryKv};
 use crate::clocks::NodeClock;
 use crate::group::{self, Group, GroupOptions, Resources, StopReason};
 use crate::machine::{CompactionPoint, Machine, MachineError, read_saved};
-use crate::peers::{Arrived, Deadlines, GroupNetwork, Incoming, Peers, convert, requests};
+use crate::peers::{Arrived, GroupNetwork, Incoming, LinkLimits, Peers, convert, requests};
 use crate::types::entry;
 
 /// Cluster id of a [`Replica`].
@@ -46,7 +46,11 @@ impl Replica {
         let opened = Journal::open(disk, Arc::clone(&kv), random, config, owner);
         let (journal, _) = opened.expect("an empty disk");
         let clock = NodeClock::among_peers(Arc::clone(&environment.clock), Duration::from_secs(10));
-        let deadlines = Deadlines { control: Duration::from_secs(1), data: Duration::from_secs(1) };
+        let limits = LinkLimits {
+            control: Duration::from_secs(1),
+            data: Duration::from_secs(1),
+            queued_bytes: crate::peers::bounds::MAX_QUEUED_BYTES,
+        };
         let me = peer::Introduction {
             node: 1,
             incarnation: 1,
@@ -55,7 +59,7 @@ impl Replica {
             cluster_id: CLUSTER.get(),
             ..peer::Introduction::default()
         };
-        let peers = Peers::new(environment.clone(), deadlines, clock, &journal, me, BTreeMap::new(), false);
+        let peers = Peers::new(environment.clone(), limits, clock, &journal, me, BTreeMap::new(), false);
         let founders = (1..=3).map(|number| (ReplicaId::new(number), NodeId::new(number))).collect();
         group::bootstrap(&journal, KEY, &founders).await.expect("the first entry is written");
         let network = GroupNetwork::new(Arc::clone(&peers), KEY.group, KEY.replica);

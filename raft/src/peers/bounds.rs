@@ -16,9 +16,8 @@ pub const MAX_MESSAGE_BYTES: usize = 80 << 20;
 /// bytes. A sender starts no request that would exceed it.
 pub(crate) const MAX_UNFINISHED_BYTES: usize = 2 * MAX_MESSAGE_BYTES;
 
-/// Largest total size of the requests that wait on one link to be sent, in bytes. Further
-/// requests are refused, and their group backs off.
-pub(crate) const MAX_QUEUED_BYTES: u64 = 256 << 20;
+/// Default and maximum of [`LinkLimits::queued_bytes`](super::LinkLimits::queued_bytes).
+pub const MAX_QUEUED_BYTES: u64 = 256 << 20;
 
 /// Largest number of requests on one link that wait to be sent or answered.
 pub(crate) const MAX_CALLS: usize = 8192;

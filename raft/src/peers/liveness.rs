@@ -56,13 +56,13 @@ impl Peers {
             }
             self.disconnected.subscribe().wait_for(|_| !load::has_streams(&self.served, node)).await.is_ok()
         };
-        self.environment.clock.timeout(self.deadlines.control, check).await.unwrap_or(false)
+        self.environment.clock.timeout(self.limits.control, check).await.unwrap_or(false)
     }
 
     async fn refuses_connections(&self, address: &str) -> bool {
         // Each probe has twice the time of the one before, and the last one half of the deadline.
         for halvings in (1..=MAX_PROBES).rev() {
-            let limit = self.deadlines.control / (1 << halvings);
+            let limit = self.limits.control / (1 << halvings);
             // An HTTP/2 server sends its settings without a request.
             let greeting = async { transport::connect(&self.environment, address, None).await?.read_u8().await };
             match self.environment.clock.timeout(limit, greeting).await {

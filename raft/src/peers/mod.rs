@@ -54,8 +54,7 @@ use crate::clocks::{NodeClock, Source};
 use crate::gauge::Gauge;
 use crate::group::{PeerSpace, Withheld};
 use bounds::{
-    MAX_CALLS, MAX_CHANNELS, MAX_HANDLED, MAX_HANDLED_BYTES, MAX_LANES, MAX_MESSAGE_BYTES, MAX_QUEUED_BYTES,
-    MAX_UNFINISHED_BYTES,
+    MAX_CALLS, MAX_CHANNELS, MAX_HANDLED, MAX_HANDLED_BYTES, MAX_LANES, MAX_MESSAGE_BYTES, MAX_UNFINISHED_BYTES,
 };
 use copy_pace::CopyPace;
 pub use copy_pace::{CopiedPart, OVERHEAD_BYTES};
@@ -76,21 +75,24 @@ pub use outbound::network::GroupNetwork;
 pub use outbound::unary::UnaryError;
 pub use reliability::{Outage, Probation, Reliability};
 
-/// Deadlines of requests to peers.
+/// Limits of the requests to each peer.
 #[derive(Clone, Copy, Debug)]
-pub struct Deadlines {
+pub struct LinkLimits {
     /// Longest time for the answer to a control request. It is shorter than an election
     /// timeout, so that a lost vote request can be repeated.
     pub control: Duration,
     /// Longest time for which a data request may make no progress.
     pub data: Duration,
+    /// Largest total size of the requests that wait on one link, in bytes. Further requests are refused, and their group
+    /// backs off.
+    pub queued_bytes: u64,
 }
 
 /// This node among its peers: its identity, their addresses, and the connections to them.
 pub struct Peers {
     this: Weak<Self>,
     environment: Environment,
-    deadlines: Deadlines,
+    limits: LinkLimits,
     clock: NodeClock,
     space: PeerSpace,
     reliability: Arc<Reliability>,
@@ -129,7 +131,7 @@ impl Peers {
     /// through a third node while their link is cut, and relays for others.
     pub fn new(
         environment: Environment,
-        deadlines: Deadlines,
+        limits: LinkLimits,
         clock: NodeClock,
         journal: &Journal,
         me: Introduction,
@@ -143,14 +145,14 @@ impl Peers {
         Arc::new_cyclic(|this| Self {
             this: Weak::clone(this),
             routes: Routes::new(relays_connections),
-            vetoes: Mutex::new(Vetoes::new(deadlines.control, terms)),
-            space: PeerSpace::new(Arc::clone(&environment.clock), deadlines.data),
+            vetoes: Mutex::new(Vetoes::new(limits.control, terms)),
+            space: PeerSpace::new(Arc::clone(&environment.clock), limits.data),
             reliability: Arc::new(Reliability::new(NodeId::new(me.node), Arc::clone(&environment.clock))),
             withheld: Arc::default(),
             copy_pace: CopyPace::default(),
             registry: Registry::new(Arc::clone(&environment.clock)),
             environment,
-            deadlines,
+            limits,
             clock,
             journal: journal.last_commit(),
             boot: me.boot,
@@ -417,10 +419,11 @@ impl Peers {
         let worst = |name, bound: usize, level: fn(&load::Load) -> &load::Level| {
             Gauge::worst(name, loads.iter().map(|load| (level(load).get(), bound as u64)))
         };
+        // A single message is always accepted.
+        let max_link_bytes = self.limits.queued_bytes.max(MAX_MESSAGE_BYTES as u64);
         let gauges = [
             Gauge::worst("link-calls", links.iter().map(|(calls, _)| (*calls, MAX_CALLS as u64))),
-            // A single message is always accepted, and is smaller than the limit.
-            Gauge::worst("link-bytes", links.iter().map(|(_, bytes)| (*bytes, MAX_QUEUED_BYTES))),
+            Gauge::worst("link-bytes", links.iter().map(|(_, bytes)| (*bytes, max_link_bytes))),
             // Two to each peer and two from each, for control and data.
             Some(Gauge { name: "links", value: links.len() as u64, bound: 2 * (known * load::MAX_STREAMS) as u64 }),
             Some(Gauge {

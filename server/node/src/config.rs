@@ -65,6 +65,8 @@ pub struct BootstrapOptions {
     pub needs_permit: bool,
     /// True if the node reaches a peer through a third node while the link is cut, and relays for others.
     pub relays_connections: bool,
+    /// Largest total size of the requests that wait to be sent to one peer, in bytes.
+    pub link_queue_bytes: u64,
 }
 
 /// Limits of sleeping and waking logs.
@@ -151,6 +153,8 @@ impl NodeConfig {
     pub const MAX_CLOCK_SKEW: Duration = Duration::from_secs(10);
     /// Default size limit of a batch, for a log that sets none.
     pub const DEFAULT_BATCH_BYTES: u32 = 1 << 20;
+    /// Default and maximum of `link_queue_bytes`.
+    pub const LINK_QUEUE_BYTES: u64 = quipu_raft::peers::bounds::MAX_QUEUED_BYTES;
     /// Default of `founding_delay`: longer than a peer's pause between two attempts to connect.
     pub const FOUNDING_DELAY: Duration = Duration::from_millis(1_500);
 
@@ -167,6 +171,7 @@ impl NodeConfig {
                 founding_delay: Self::FOUNDING_DELAY,
                 needs_permit: false,
                 relays_connections: true,
+                link_queue_bytes: Self::LINK_QUEUE_BYTES,
             },
             group: GroupOptions::default(),
             log: LogOptions::default(),

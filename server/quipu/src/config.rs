@@ -133,7 +133,8 @@ impl ConfigArguments {
         for parameter in &self.internal {
             draft = draft.set_internal_text(parameter)?;
         }
-        Ok(draft)
+        let machine = crate::machine::limits(draft.data_directory_path());
+        Ok(draft.machine(machine))
     }
 }
 
@@ -264,6 +265,7 @@ struct Shown<'a> {
 #[serde(rename_all = "lowercase")]
 enum From<'a> {
     Default,
+    Fitted,
     File(std::borrow::Cow<'a, str>),
     Environment(&'a str),
     Flag,
@@ -272,6 +274,7 @@ enum From<'a> {
 fn from(origin: &Origin) -> From<'_> {
     match origin {
         Origin::Default => From::Default,
+        Origin::Fitted => From::Fitted,
         Origin::File(path) => From::File(path.to_string_lossy()),
         Origin::Environment(variable) => From::Environment(variable),
         Origin::Flag => From::Flag,

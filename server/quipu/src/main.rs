@@ -18,6 +18,7 @@ mod core_dumps;
 mod demo;
 mod file_size;
 mod gameday;
+mod machine;
 mod man;
 mod probe;
 mod recover;

@@ -12,6 +12,7 @@ use super::keys::{
     LISTEN, METRICS, NODE_ID, OAUTH, OTHERS, OTLP_ENDPOINT, PEERS, STORE, ZONE,
 };
 use super::listeners::{LISTENERS, OptionKey};
+use super::machine::Machine;
 use super::nearest::nearest;
 use super::origin::{Entry, Origin};
 use super::settings::{SETTINGS, Setting, Settings, Unit};
@@ -26,6 +27,7 @@ pub struct Draft {
     /// True if `node` is to be taken from `host_name`.
     pub(super) is_numbered_by_host: bool,
     pub(super) host_name: Option<String>,
+    pub(super) machine: Machine,
     pub(super) listen: Option<String>,
     pub(super) advertise: Option<String>,
     pub(super) http: Option<String>,
@@ -277,6 +279,11 @@ impl Draft {
         Ok(self.note_origin(key))
     }
 
+    /// The data directory, if it is set.
+    pub fn data_directory_path(&self) -> Option<&Path> {
+        self.data_directory.as_deref()
+    }
+
     /// Sets the data directory.
     #[must_use]
     pub fn data_directory(mut self, path: impl Into<PathBuf>) -> Self {
@@ -371,6 +378,11 @@ impl Draft {
         let (key, value) = key_and_value("--internal", text)?;
         let parameter = Setting::find_internal(key).ok_or_else(|| unknown_key(key))?;
         self.set(key, number(parameter, key, value)?)
+    }
+
+    /// Computes the values that follow from others, and from the machine.
+    pub(super) fn resolved(self) -> Result<Self, ConfigError> {
+        self.without_placeholders()?.fitted()
     }
 
     /// Every key, in the order of the example file, and then the options of listeners that are set.

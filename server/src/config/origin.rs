@@ -8,6 +8,9 @@ pub enum Origin {
     /// Default value.
     #[display("default")]
     Default,
+    /// A default that follows from the node's memory, or from the size of its volume.
+    #[display("fitted")]
+    Fitted,
     /// A configuration file.
     #[display("{}", _0.display())]
     File(PathBuf),

@@ -16,7 +16,7 @@ const EXAMPLE_HOST: &str = "host-1";
 
 impl Draft {
     /// Replaces the placeholders, and makes `advertise` the node's entry of the peers.
-    pub(super) fn resolved(mut self) -> Result<Self, ConfigError> {
+    pub(super) fn without_placeholders(mut self) -> Result<Self, ConfigError> {
         let host = self.host_name.clone().unwrap_or_else(|| EXAMPLE_HOST.to_owned());
         let host = host.split('.').next().unwrap_or_default();
         if self.is_numbered_by_host {

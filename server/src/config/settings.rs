@@ -71,9 +71,9 @@ pub struct Setting {
     slot: fn(&mut Settings) -> &mut u64,
 }
 
-const KIB: u64 = 1 << 10;
-const MIB: u64 = 1 << 20;
-const GIB: u64 = 1 << 30;
+pub(super) const KIB: u64 = 1 << 10;
+pub(super) const MIB: u64 = 1 << 20;
+pub(super) const GIB: u64 = 1 << 30;
 const DAY_MS: u64 = 86_400_000;
 
 const GROUP: GroupOptions = GroupOptions::DEFAULT;
@@ -173,7 +173,7 @@ settings! {
         max_clock_skew_ms = "retention.max_clock_skew_ms", Milliseconds, ms(NodeConfig::MAX_CLOCK_SKEW), 1_000 => 86_400_000,
             "Maximum difference between this node's clock and the median of its peers' clocks. While it may be larger, or no peer was reachable for a minute, the node trims no log by age. Logs that it leads then use the median for their timestamps.";
         segment_bytes = "journal.segment_bytes", Bytes, JOURNAL.segment_bytes, MIB => 4 * GIB,
-            "Size of a journal file, which is written once before its use. A multiple of 1 MiB. A larger batch gets a larger file.";
+            "Size of a journal file, which is written once before its use. A multiple of 1 MiB. A larger batch gets a larger file. The default is at most 1/32 of the volume.";
         tail_cache_bytes = "journal.tail_cache_bytes", Bytes, JOURNAL.tail_cache_bytes, KIB => 64 * GIB,
             "Memory for the newest entries, for followers and for readers at the end of logs.";
         staged_bytes = "journal.staged_bytes", Bytes, LogOptions::STAGED_BYTES, 64 * KIB => 64 * GIB,
@@ -181,7 +181,7 @@ settings! {
         rocksdb = "storage.rocksdb", Switch, 1, 0 => 1,
             "Keep the metadata in RocksDB, if the program was built with it. Otherwise a store in Rust is used. After a change, the next start reads the whole journal.";
         low_space_bytes = "storage.low_space_bytes", Bytes, JOURNAL.low_space_bytes, 0 => 1024 * GIB,
-            "Free disk space to reserve, in addition to one journal file. While there is less, the node hands over its leaderships, and logs that need it for a majority reject appends. Reads, trims and deletions continue. Checkpoints need a quarter more, and a second journal file.";
+            "Free disk space to reserve, in addition to one journal file. While there is less, the node hands over its leaderships, and logs that need it for a majority reject appends. Reads, trims and deletions continue. Checkpoints need a quarter more, and a second journal file. The default is at most 1/32 of the volume.";
         scrub_bytes_per_second = "storage.scrub_bytes_per_second", Bytes, NodeConfig::SCRUB_BYTES_PER_SECOND, 0 => 16 * GIB,
             "Amount of stored data to read per second in search of damage; 0 disables the search. Each read counts as at least 16 KiB.";
         scrub_interval_ms = "storage.scrub_interval_ms", Milliseconds, ms(NodeConfig::SCRUB_INTERVAL), 1_000 => 31_536_000_000_u64,
@@ -192,6 +192,10 @@ settings! {
             "Number of new keys that one run of key compaction handles. The default needs 75 MiB. More keys take further runs.";
         archive_bytes_per_second = "archive.bytes_per_second", Bytes, ArchiveOptions::BUSY_BYTES_PER_SECOND, MIB => 1024 * GIB,
             "Amount of data per second that key compaction, uploads and backups read while the node replicates appends. A log that grows gets four times its growth in addition. An idle node has no limit.";
+        memory_bytes = "server.memory_bytes", Bytes, 0, 0 => 1024 * 1024 * GIB,
+            "Memory of the node, at least 192 MiB. Below 2 GiB, the defaults of all caches and buffers shrink to fit. With 0, `quipu serve` takes the limit of its cgroup, if there is one.";
+        append_buffer_bytes = "server.append_buffer_bytes", Bytes, 256 * MIB, MIB => 1024 * GIB,
+            "Memory for the unanswered appends of all clients. While it is used up, the node reads no further appends.";
         max_connections = "server.max_connections", Count, 4_096, 8 => 1_000_000,
             "Maximum number of open connections. Further ones are closed at once.";
         background_read_bytes_per_second = "server.background_read_bytes_per_second", Bytes, 32 * MIB, MIB => 1024 * GIB,
@@ -248,6 +252,12 @@ settings! {
             "Time for which a new node without peers waits for calls of an existing cluster, before it creates one.";
         replication_bytes = "raft.replication_bytes", Bytes, GROUP.replication_bytes, KIB => 64 * MIB,
             "Maximum size of the entries in one message to a follower. A single entry always fits.";
+        link_queue_bytes = "raft.link_queue_bytes", Bytes, NodeConfig::LINK_QUEUE_BYTES, MIB => NodeConfig::LINK_QUEUE_BYTES,
+            "Maximum size of the messages that wait for one peer. A single message always fits.";
+        frame_cache_bytes = "journal.frame_cache_bytes", Bytes, JOURNAL.frame_cache_bytes, MIB => 64 * GIB,
+            "Memory for old entries that are read ahead, or kept for further readers.";
+        connection_window_bytes = "server.connection_window_bytes", Bytes, 16 * MIB, 256 * KIB => GIB,
+            "HTTP/2 flow-control window of a connection, of which one stream may use a quarter. The default is enough for a few batches in flight on a fast network.";
         largest_max_batch_bytes = "log.largest_max_batch_bytes", Bytes, LogOptions::MAX_BATCH_BYTES, KIB => 64 * MIB,
             "Largest max_batch_bytes of a log. At least log.max_batch_bytes.";
         floor_step_bytes = "log.floor_step_bytes", Bytes, GROUP.floor_step_bytes, 1 => GIB,

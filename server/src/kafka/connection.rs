@@ -49,6 +49,11 @@ const MAX_REQUEST_BYTES: usize = 8 << 20;
 /// Memory for the outcome of one topic or partition of a Produce request, in bytes.
 const OUTCOME_BYTES: usize = 1 << 10;
 
+/// Time for the body of a large Produce request to arrive, in addition to its time at [`SLOWEST_BYTES_PER_SECOND`]. The
+/// request has memory reserved meanwhile, for which other clients may wait.
+const MIN_BODY_TIME: Duration = Duration::from_secs(20);
+const SLOWEST_BYTES_PER_SECOND: usize = 100_000;
+
 /// Interval at which a throttled connection checks its quota again.
 const QUOTA_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -159,6 +164,15 @@ impl Link {
         self.wait_for_window(|window| window.has_room(settings)).await;
     }
 
+    /// Waits until the node has memory for a request of `bytes`. The result counts for that memory until it is dropped.
+    async fn reserve(&self, bytes: usize) -> Window {
+        let windows = &self.shared().windows;
+        let _turn = windows.take_turn().await;
+        let mut reservation = Window::open(windows);
+        reservation.add(bytes);
+        reservation
+    }
+
     /// Writes the responses in the order of their requests. Returns the first reason to close the connection.
     ///
     /// After a failure it writes nothing more, but still awaits each response: proposed batches outlive the connection.
@@ -207,24 +221,34 @@ impl Requests<'_> {
         loop {
             self.login.check_not_failed()?;
             self.link.wait_for_room().await;
-            let Some(frame) = self.next_frame().await? else { return Ok(()) };
+            let Some((frame, reservation)) = self.next_frame().await? else { return Ok(()) };
             let Some(pending) = self.handle(frame).await? else { return Ok(()) };
             self.link.window.send_modify(|window| window.add(pending.bytes));
+            drop(reservation);
             // The send cannot fail, because the writing side ends after the reading side.
             let _ = responses.send(pending);
         }
     }
 
     /// Returns the next request; `None` if the connection has ended, or was idle for too long.
-    async fn next_frame(&mut self) -> Result<Option<Bytes>, Close> {
+    ///
+    /// A large Produce request is read only once the node has memory for it. The returned window reserves that memory.
+    async fn next_frame(&mut self) -> Result<Option<(Bytes, Option<Window>)>, Close> {
         let link = self.link;
         let login = &self.login;
-        let next = self.frames.next(|key| size_limit(login, key));
+        let next = self.frames.peek(|key| size_limit(login, key));
         let idle_limit = (self.last_key == Some(ApiKey::AddOffsetsToTxn)).then_some(IDLE_AFTER_OFFSETS);
-        match link.ended.run_until_cancelled(link.with_idle_timeout(idle_limit, next)).await {
-            Some(Some(frame)) => frame,
-            Some(None) | None => Ok(None),
-        }
+        let peeked = link.ended.run_until_cancelled(link.with_idle_timeout(idle_limit, next)).await;
+        let Some((key, length)) = peeked.flatten().transpose()?.flatten() else { return Ok(None) };
+
+        let read_body = async {
+            let is_large = key == ApiKey::Produce.code() && length > frames::LARGE_BYTES;
+            let reservation = if is_large { Some(link.reserve(length).await) } else { None };
+            let time_limit = is_large.then(|| MIN_BODY_TIME + time_at_slowest_rate(length));
+            let frame = link.with_idle_timeout(time_limit, self.frames.take(length)).await.flatten()?;
+            Some((frame, reservation))
+        };
+        Ok(link.ended.run_until_cancelled(read_body).await.flatten())
     }
 
     /// Handles one request. Returns `None` if the connection has ended meanwhile.
@@ -338,6 +362,10 @@ impl Requests<'_> {
         }
         ControlFlow::Continue(())
     }
+}
+
+const fn time_at_slowest_rate(bytes: usize) -> Duration {
+    Duration::from_secs((bytes / SLOWEST_BYTES_PER_SECOND) as u64)
 }
 
 /// Returns the size limit of a request with the API key `key`, in bytes.

@@ -15,6 +15,9 @@ const READ_BYTES: usize = 8 << 10;
 /// doubles only as bytes arrive, so that a false length cannot claim much memory.
 const TRUSTED_BYTES: usize = 1 << 20;
 
+/// Length above which a frame is large. An idle connection keeps the memory of no such frame.
+pub(super) const LARGE_BYTES: usize = 64 << 10;
+
 /// Splits the bytes of a connection into frames.
 pub(super) struct FrameReader {
     connection: ReadHalf<Accepted>,
@@ -26,31 +29,36 @@ impl FrameReader {
         Self { connection, buffer: BytesMut::new() }
     }
 
-    /// Returns the next frame without its length; `None` at the end of the connection.
+    /// Returns the API key and the length of the next frame; `None` at the end of the connection.
     ///
-    /// `limit` is called with the frame's API key, and returns the largest length allowed for that kind of request.
-    pub(super) async fn next(&mut self, limit: impl FnOnce(i16) -> usize) -> Result<Option<Bytes>, Close> {
+    /// `limit` is called with the API key, and returns the largest length allowed for that kind of request.
+    pub(super) async fn peek(&mut self, limit: impl FnOnce(i16) -> usize) -> Result<Option<(i16, usize)>, Close> {
         if !self.fill(LENGTH_BYTES + 2).await {
             return Ok(None);
         }
         let mut front = &self.buffer[..];
         let length = front.get_u32() as usize;
-        let limit = limit(front.get_i16());
+        let key = front.get_i16();
+        let limit = limit(key);
         if length > limit {
             return Err(self.refuse_oversized(length, limit));
         }
+        Ok(Some((key, length)))
+    }
 
+    /// Returns the frame whose `length` [`peek`](Self::peek) has returned; `None` at the end of the connection.
+    pub(super) async fn take(&mut self, length: usize) -> Option<Bytes> {
         let mut frame = None;
         if self.fill(LENGTH_BYTES + length).await {
             let with_length = self.buffer.split_to(LENGTH_BYTES + length).freeze();
             frame = Some(with_length.slice(LENGTH_BYTES..));
         }
-        if length > TRUSTED_BYTES {
+        if length > LARGE_BYTES {
             // The buffer shares its allocation with the large frame. It is replaced, so that an idle connection does
             // not keep that memory.
             self.buffer = BytesMut::from(&self.buffer[..]);
         }
-        Ok(frame)
+        frame
     }
 
     /// Explains a `length` above the `limit`. The first bytes of other protocols look like a huge length.

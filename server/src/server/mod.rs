@@ -67,13 +67,12 @@ use crate::services::footprint::MAX_STREAMS_PER_CONNECTION;
 use crate::services::read_ahead::ReadAheadSlots;
 use crate::services::read_buffers::ReadBuffers;
 use crate::services::resync::ResyncSessions;
+use crate::services::windows::Windows;
 use crate::services::{Metrics, RefusedTopics, Services, Shared};
 use crate::telemetry::LogFilter;
 
-/// HTTP/2 flow-control windows, bytes: of one stream, and of a connection's streams together.
-/// Enough for a few batches in flight on a fast network.
-const STREAM_WINDOW_BYTES: u32 = 4 << 20;
-const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
+/// One stream may use the flow-control window of its connection divided by this.
+const STREAM_WINDOW_SHARE: u32 = 4;
 /// Interval between probes of an idle connection. The connection is closed if a probe is not
 /// answered within the same time.
 const KEEP_ALIVE: Duration = Duration::from_secs(20);
@@ -234,7 +233,7 @@ impl Server {
             kafka_listeners,
             shutdown: CancellationToken::new(),
             active_requests: TaskTracker::new(),
-            windows: Arc::default(),
+            windows: Windows::new(settings.append_buffer_bytes),
             background: BackgroundReads::default(),
             read_ahead: ReadAheadSlots::new(Arc::clone(&environment.clock)),
             expanding: Default::default(),
@@ -262,9 +261,10 @@ impl Server {
         let access = AccessServer::new(grpc.clone());
         let records = RecordsServer::new(grpc.clone());
         let cluster = ClusterServer::new(grpc.clone());
+        let window_bytes = u32::try_from(shared.settings.connection_window_bytes).unwrap_or(u32::MAX);
         let serving = tonic::transport::Server::builder()
-            .initial_stream_window_size(STREAM_WINDOW_BYTES)
-            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            .initial_stream_window_size(window_bytes / STREAM_WINDOW_SHARE)
+            .initial_connection_window_size(window_bytes)
             .max_frame_size(MAX_FRAME_BYTES)
             .max_concurrent_streams(MAX_STREAMS_PER_CONNECTION)
             // Clients give up many calls at once while a node is slow. By default, 20 would end their connection.

@@ -23,6 +23,7 @@ pub(super) fn node_config(config: &ServerConfig) -> NodeConfig {
             founding_delay: Duration::from_millis(settings.founding_delay_ms),
             needs_permit: settings.explicit_founding == 1,
             relays_connections: settings.relay_connections == 1,
+            link_queue_bytes: settings.link_queue_bytes,
         },
         group: group_options(settings),
         log: log_options(settings),
@@ -36,6 +37,7 @@ pub(super) fn node_config(config: &ServerConfig) -> NodeConfig {
             journal: JournalConfig {
                 segment_bytes: settings.segment_bytes,
                 tail_cache_bytes: settings.tail_cache_bytes,
+                frame_cache_bytes: settings.frame_cache_bytes,
                 low_space_bytes: settings.low_space_bytes,
                 allocates_reserve: true,
                 ..JournalConfig::default()

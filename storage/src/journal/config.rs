@@ -59,6 +59,8 @@ pub struct JournalConfig {
     /// Size of the cache of recent entries, in bytes. Entries that are not durable yet
     /// are kept beyond it.
     pub tail_cache_bytes: u64,
+    /// Memory for the frames that are read ahead, or kept for further readers, in bytes.
+    pub frame_cache_bytes: u64,
     /// Number of reclaimed segment files that are kept for reuse, beyond
     /// [`spare_segments`](Self::spare_segments), at most 16. Others are removed.
     pub recycled_segments: usize,
@@ -86,6 +88,7 @@ impl JournalConfig {
         segment_bytes: 256 * MIB,
         spare_segments: 1,
         tail_cache_bytes: 64 * MIB,
+        frame_cache_bytes: 64 * MIB,
         recycled_segments: 1,
         mostly_dead_percent: 75,
         max_dead_percent: 15,

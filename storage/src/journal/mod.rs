@@ -69,7 +69,6 @@ pub use config::{
 pub use entry::{Entry, EntryId, ReplicaKey, ReplicaState, Vote};
 pub use error::{Damage, DamagedPart, JournalError, OpenError, ReadError};
 pub use peers::PeerCommit;
-pub use read::frame_cache::MAX_FRAME_CACHE_BYTES;
 pub use read::interleaved::{InterleavedDone, InterleavedEntries};
 pub use read::queue::{MAX_WAITING_CLIENT_READS, ReadTicket, WaitingReads};
 pub use read::readers::MAX_EXPECTED_READERS;

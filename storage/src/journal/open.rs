@@ -134,7 +134,7 @@ impl Journal {
             hooks: Hooks::default(),
             reads: ReadQueue::default(),
             span_buffers: SpanBuffers::default(),
-            sweeps: Sweeps::default(),
+            sweeps: Sweeps::new(config.frame_cache_bytes),
             last_commit: Arc::new(AtomicU64::new(found)),
             prepare_writes: AtomicU64::new(0),
             background: Mutex::new(Background { manifest, index_behind: false, gc, sorter: Sorter::default() }),

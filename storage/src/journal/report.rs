@@ -97,7 +97,7 @@ pub struct Footprint {
     /// and one more frame at most.
     pub sorting_bytes: u64,
     /// Scattered frames that were read ahead, or are kept for further readers. At most
-    /// [`MAX_FRAME_CACHE_BYTES`](super::MAX_FRAME_CACHE_BYTES).
+    /// [`JournalConfig::frame_cache_bytes`](super::JournalConfig::frame_cache_bytes).
     pub frame_cache_bytes: u64,
     /// Number of readers for which frames may be read ahead. At most
     /// [`MAX_EXPECTED_READERS`](super::MAX_EXPECTED_READERS).

@@ -95,7 +95,7 @@ impl Address {
 /// Answers a request for a vote before its deadline, even if the disk needs longer to save the vote.
 async fn answer_vote(peers: &Peers, endpoint: &dyn Endpoint, vote: peer::Vote) -> Result<reply::Kind, Refusal> {
     let answer = answer_one(endpoint, request::Kind::Vote(vote));
-    match peers.environment().clock.timeout(peers.deadlines.control / 2, answer).await {
+    match peers.environment().clock.timeout(peers.limits.control / 2, answer).await {
         Ok(reply) => Ok(reply),
         Err(_) if endpoint.is_stalled() => Err(refusal(refused::Reason::NotNow, "the disk completes no writes")),
         Err(_) => Ok(reply::Kind::VotePending(peer::VotePending {})),

@@ -17,7 +17,7 @@ use quipu_protocol::environment::{Clock, Environment, Task};
 use quipu_protocol::{ClusterId, Incarnation, NodeAddress, NodeId};
 use quipu_raft::clocks::NodeClock;
 use quipu_raft::group::Resources;
-use quipu_raft::peers::{Deadlines, GroupNetwork, Peers};
+use quipu_raft::peers::{GroupNetwork, LinkLimits, Peers};
 use quipu_storage::disk::read_whole_file;
 use quipu_storage::identity::{self, FORMAT_VERSION, IdentityError};
 use quipu_storage::journal::{Damage, DamagedPart, EntryId, Journal, OpenError, Owner, ReplicaKey};
@@ -123,7 +123,7 @@ impl NodeContext {
         let follows_removal = identity.cluster_id == 0 && emptied_mark.is_some();
         let peers = Peers::new(
             environment.clone(),
-            deadlines(&config),
+            link_limits(&config),
             NodeClock::among_peers(Arc::clone(&environment.clock), config.max_clock_skew),
             &journal,
             Introduction { follows_removal, ..introduction(&config, &identity, boot) },
@@ -353,11 +353,12 @@ fn has_journal(disk: &dyn Disk) -> bool {
     disk.list("journal").is_ok_and(|files| !files.is_empty())
 }
 
-fn deadlines(config: &NodeConfig) -> Deadlines {
-    Deadlines {
+fn link_limits(config: &NodeConfig) -> LinkLimits {
+    LinkLimits {
         control: config.group.control_deadline(),
         // Enough time for a follower's disk to write a large entry.
         data: (config.group.election_max * 4).max(Duration::from_secs(3)),
+        queued_bytes: config.bootstrap.link_queue_bytes,
     }
 }
 

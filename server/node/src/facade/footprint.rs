@@ -8,7 +8,7 @@ use quipu_state::coordinator::{self, CoordinatorFootprint, CoordinatorReplica};
 use quipu_state::log::{
     LogMachine, LogOptions, LogReplica, MAX_CARRIED_BYTES, MAX_CURSORS, MAX_PRODUCER_SLOTS, QueueFootprint,
 };
-use quipu_storage::journal::{MAX_ENTRY_BYTES, MAX_EXPECTED_READERS, MAX_FRAME_CACHE_BYTES, MAX_WAITING_CLIENT_READS};
+use quipu_storage::journal::{MAX_ENTRY_BYTES, MAX_EXPECTED_READERS, MAX_WAITING_CLIENT_READS};
 
 use super::RaftNode;
 
@@ -109,7 +109,11 @@ impl RaftNode {
                 value: usage.sorting_bytes,
                 bound: self.parts.context.config().storage.journal.sort_portion_bytes() + MAX_ENTRY_BYTES,
             },
-            Gauge { name: "frame-cache-bytes", value: usage.frame_cache_bytes, bound: MAX_FRAME_CACHE_BYTES },
+            Gauge {
+                name: "frame-cache-bytes",
+                value: usage.frame_cache_bytes,
+                bound: self.parts.context.config().storage.journal.frame_cache_bytes,
+            },
             Gauge { name: "expected-readers", value: usage.expected_readers, bound: MAX_EXPECTED_READERS as u64 },
             Gauge { name: "waiting-client-reads", value: reads.client, bound: MAX_WAITING_CLIENT_READS as u64 },
             Gauge {

@@ -31,6 +31,12 @@ impl HugePages {
         Self { are_available }
     }
 
+    /// Disables huge pages for good, for a node that cannot spare the memory which they waste.
+    pub(super) fn disable() -> Self {
+        Self::suspend();
+        Self { are_available: false }
+    }
+
     /// Allows huge pages while there are many `awake_replicas`. Never returns.
     pub(super) async fn follow(self, awake_replicas: impl Fn() -> usize, clock: &dyn Clock) {
         if !self.are_available {

@@ -16,7 +16,7 @@ use quipu_cli::report;
 use quipu_cli::signals::Signals;
 use quipu_console::{Console, ConsoleConfig};
 use quipu_protocol::environment::Environment;
-use quipu_server::config::{ConfigError, Draft};
+use quipu_server::config::{AMPLE_MEMORY_BYTES, ConfigError, Draft};
 use quipu_server::telemetry::LogFilter;
 use quipu_server::{Server, system, telemetry};
 use sd_notify::NotifyState;
@@ -117,8 +117,9 @@ async fn serve(
     log_filter: LogFilter,
     site: Site,
 ) -> Result<(), Box<dyn std::error::Error>> {
-    let huge_pages = HugePages::suspend();
     let mut config = draft.clone().validate()?;
+    let is_memory_scarce = (1..AMPLE_MEMORY_BYTES).contains(&config.settings().memory_bytes);
+    let huge_pages = if is_memory_scarce { HugePages::disable() } else { HugePages::suspend() };
     let Some(directory) = config.data_directory().map(ToOwned::to_owned) else {
         return Err(ConfigError::Missing { key: "data_dir", flag: "--data-dir" }.into());
     };

@@ -26,9 +26,6 @@ use crate::journal::entry::ReplicaKey;
 use crate::journal::format::Position;
 use crate::journal::index::FrameRef;
 
-/// Maximum memory of the frames that a journal has read ahead or keeps for further readers, in bytes.
-pub const MAX_FRAME_CACHE_BYTES: u64 = 64 * 1024 * 1024;
-
 /// Time after which a frame is dropped, whether it was read or not.
 pub(super) const KEEP_TIME: Duration = Duration::from_secs(10);
 
@@ -69,14 +66,8 @@ pub(super) fn cost_of(frame: &FrameRef) -> u64 {
     FRAME_COST + u64::from(frame.length)
 }
 
-impl Default for FrameCache {
-    fn default() -> Self {
-        Self::with_limit(MAX_FRAME_CACHE_BYTES)
-    }
-}
-
 impl FrameCache {
-    fn with_limit(limit: u64) -> Self {
+    pub(super) fn with_limit(limit: u64) -> Self {
         let now = Duration::ZERO;
         Self { limit, frames: BTreeMap::new(), evictable: VecDeque::new(), bytes: 0, unread_bytes: 0, now }
     }
@@ -202,7 +193,7 @@ mod tests {
 
     #[test]
     fn copy_is_not_returned_for_another_place_or_another_use_of_the_file() {
-        let mut cache = FrameCache::default();
+        let mut cache = FrameCache::with_limit(1 << 20);
         assert!(insert(&mut cache, 1) && insert(&mut cache, 2));
         let rewritten = FrameRef { place: frame(9).place, ..frame(1) };
         assert_eq!(cache.take(KEY, &rewritten, NONCE), None);

@@ -31,7 +31,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use quipu_protocol::Index;
 
-use super::frame_cache::{FrameCache, MAX_FRAME_CACHE_BYTES, cost_of};
+use super::frame_cache::{FrameCache, cost_of};
 use super::queue::ReadClass;
 use super::readers::{NextFrame, Reader, Readers};
 use super::{
@@ -63,8 +63,8 @@ const PLANNED_BYTES: u64 = 4 * READER_BYTES;
 /// Maximum size of one read of the disk in a sweep, in bytes. Larger reads are no faster, and delay commits for longer.
 const READ_BYTES: u64 = 1024 * 1024;
 
-/// Free memory in the cache below which a sweep ignores its neighbours, in bytes. Each would get too few frames.
-const MIN_AVAILABLE_BYTES: u64 = MAX_FRAME_CACHE_BYTES / 8;
+/// A sweep ignores its neighbours while less than the cache's size divided by this is free. Each would get too few frames.
+const MIN_AVAILABLE_DIVISOR: u64 = 8;
 
 /// Number of index rows that are read at once for a neighbour.
 const NEIGHBOUR_ROWS: usize = 64;
@@ -76,17 +76,27 @@ const MAX_SEGMENTS_BEHIND: u64 = 2;
 /// Number of a reader's frames before the region above which it is too far behind.
 const MAX_FRAMES_BEHIND: usize = 2048;
 
-/// Free memory in the cache that the frames of readers which are behind must leave, in bytes.
-const LEFT_BY_READERS_BEHIND: u64 = MAX_FRAME_CACHE_BYTES / 4;
+/// The frames of readers which are behind must leave the cache's size divided by this free.
+const LEFT_FREE_DIVISOR: u64 = 4;
 
 /// The state of a journal's sweeps.
-#[derive(Default)]
 pub(in crate::journal) struct Sweeps {
     pub(super) cache: Mutex<FrameCache>,
     pub(super) readers: Mutex<Readers>,
     /// Locked during a sweep with neighbours. A neighbour that runs at the same time waits for it, and then finds its
     /// frames in the cache. An internal read never waits, and reads alone instead.
     turn: Mutex<()>,
+}
+
+impl Sweeps {
+    /// Creates the state, with a cache of `cache_bytes`.
+    pub(in crate::journal) fn new(cache_bytes: u64) -> Self {
+        Self {
+            cache: Mutex::new(FrameCache::with_limit(cache_bytes)),
+            readers: Mutex::default(),
+            turn: Mutex::default(),
+        }
+    }
 }
 
 /// A frame that a sweep reads.
@@ -212,7 +222,8 @@ impl Shared {
 
         let OtherReaders { neighbours, behind } = self.other_readers(plan.key, first.place, plan.region_bytes / 2);
         let is_alone = neighbours.is_empty() && behind.is_empty();
-        let lacks_memory = self.sweeps.cache.lock().available_bytes() < MIN_AVAILABLE_BYTES;
+        let min_available_bytes = self.config.frame_cache_bytes / MIN_AVAILABLE_DIVISOR;
+        let lacks_memory = self.sweeps.cache.lock().available_bytes() < min_available_bytes;
         let turn = if is_alone || lacks_memory { None } else { self.sweeps.take_turn(plan.class) };
         let Some(turn) = turn else {
             let count = whole_frames(frames, reading.left).clamp(1, ROWS);
@@ -282,7 +293,8 @@ impl Shared {
     fn add_frames_of_readers_behind(&self, wanted: &mut Vec<Wanted>, region: &Range<Position>, behind: Vec<Reader>) {
         let cost = |frames: &[Wanted]| frames.iter().map(|one| cost_of(&one.frame)).sum::<u64>();
         let available_bytes = self.sweeps.cache.lock().available_bytes();
-        let mut spare_bytes = available_bytes.saturating_sub(cost(wanted) + LEFT_BY_READERS_BEHIND);
+        let left_free = self.config.frame_cache_bytes / LEFT_FREE_DIVISOR;
+        let mut spare_bytes = available_bytes.saturating_sub(cost(wanted) + left_free);
         for reader in behind {
             let frames = self.frames_in(region, reader.key, reader.range);
             let Some(rest) = spare_bytes.checked_sub(cost(&frames)) else { return };

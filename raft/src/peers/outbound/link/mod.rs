@@ -26,7 +26,7 @@ use quipu_storage::journal::LastCommit;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::clocks::NodeClock;
-use crate::peers::bounds::{MAX_CALLS, MAX_MESSAGE_BYTES, MAX_QUEUED_BYTES};
+use crate::peers::bounds::{MAX_CALLS, MAX_MESSAGE_BYTES};
 use crate::peers::framing::StreamKind;
 use crate::peers::framing::buffers::Buffers;
 use crate::peers::framing::pieces::Flow;
@@ -63,6 +63,7 @@ pub(crate) struct Link {
     clock: Arc<dyn Clock>,
     deadline: Duration,
     queued: Arc<QueueUsage>,
+    max_queued_bytes: u64,
     /// Time at which any piece was last sent or received.
     progress: Arc<Moment>,
     last_received: Arc<Moment>,
@@ -133,8 +134,8 @@ struct Reservation {
 }
 
 impl Reservation {
-    /// Reserves space for a call of `bytes` bytes. A single call is always accepted.
-    fn take(queued: &Arc<QueueUsage>, bytes: u64) -> Result<Self, CallError> {
+    /// Reserves space for a call of `bytes` bytes, within the `limit` of all calls. A single call is always accepted.
+    fn take(queued: &Arc<QueueUsage>, bytes: u64, limit: u64) -> Result<Self, CallError> {
         let calls = queued.calls.fetch_add(1, Ordering::Relaxed);
         let before = queued.bytes.fetch_add(bytes, Ordering::Relaxed);
         // The reservation exists before the checks, so that dropping it undoes the additions if they fail.
@@ -142,8 +143,8 @@ impl Reservation {
         if calls >= MAX_CALLS as u64 {
             return Err(CallError::Overloaded { bound: "max_calls", limit: MAX_CALLS as u64 });
         }
-        if before > 0 && before + bytes > MAX_QUEUED_BYTES {
-            return Err(CallError::Overloaded { bound: "max_queued_bytes", limit: MAX_QUEUED_BYTES });
+        if before > 0 && before + bytes > limit {
+            return Err(CallError::Overloaded { bound: "max_queued_bytes", limit });
         }
         Ok(reservation)
     }
@@ -161,8 +162,8 @@ impl Link {
         let (calls, receiver) = mpsc::channel(MAX_CALLS);
         let clock = Arc::clone(&peers.environment.clock);
         let deadline = match stream_kind {
-            StreamKind::Control => peers.deadlines.control,
-            StreamKind::Data => peers.deadlines.data,
+            StreamKind::Control => peers.limits.control,
+            StreamKind::Data => peers.limits.data,
         };
         let progress = Arc::new(Moment::default());
         let last_received = Arc::new(Moment::default());
@@ -182,7 +183,17 @@ impl Link {
             journal: peers.journal.clone(),
         };
         let task = peers.environment.tasks.spawn("peer-link", Box::pin(state.run()));
-        Self { calls, clock, deadline, queued: Arc::default(), progress, last_received, resume, _task: Arc::new(task) }
+        Self {
+            calls,
+            clock,
+            deadline,
+            queued: Arc::default(),
+            max_queued_bytes: peers.limits.queued_bytes,
+            progress,
+            last_received,
+            resume,
+            _task: Arc::new(task),
+        }
     }
 
     /// Ends the pause after a failure, because the peer is known to answer again.
@@ -250,7 +261,7 @@ impl Link {
         if body.remaining() > MAX_MESSAGE_BYTES {
             return overloaded("max_message_bytes", MAX_MESSAGE_BYTES as u64);
         }
-        let reservation = Reservation::take(&self.queued, body.remaining() as u64)?;
+        let reservation = Reservation::take(&self.queued, body.remaining() as u64, self.max_queued_bytes)?;
         match self.calls.try_send(Call { flow, body, reply, state, _reservation: reservation }) {
             Ok(()) => Ok(()),
             Err(mpsc::error::TrySendError::Full(_)) => overloaded("max_calls", MAX_CALLS as u64),
@@ -262,16 +273,17 @@ impl Link {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::peers::bounds::MAX_QUEUED_BYTES;
 
     #[test]
     fn calls_beyond_the_limit_are_refused_until_one_completes() {
         let queued = Arc::<QueueUsage>::default();
         let mut rooms: Vec<Reservation> =
-            (0..MAX_CALLS).map(|_| Reservation::take(&queued, 0).expect("room")).collect();
+            (0..MAX_CALLS).map(|_| Reservation::take(&queued, 0, MAX_QUEUED_BYTES).expect("room")).collect();
         let full = CallError::Overloaded { bound: "max_calls", limit: MAX_CALLS as u64 };
-        assert_eq!(Reservation::take(&queued, 0).err(), Some(full));
+        assert_eq!(Reservation::take(&queued, 0, MAX_QUEUED_BYTES).err(), Some(full));
         rooms.pop();
-        rooms.push(Reservation::take(&queued, 0).expect("room again"));
+        rooms.push(Reservation::take(&queued, 0, MAX_QUEUED_BYTES).expect("room again"));
         drop(rooms);
         assert_eq!(queued.calls.load(Ordering::Relaxed), 0);
     }
@@ -279,11 +291,11 @@ mod tests {
     #[test]
     fn bytes_beyond_the_limit_are_refused_except_for_a_single_request() {
         let queued = Arc::<QueueUsage>::default();
-        let alone = Reservation::take(&queued, MAX_QUEUED_BYTES + 1).expect("one alone has room");
+        let alone = Reservation::take(&queued, MAX_QUEUED_BYTES + 1, MAX_QUEUED_BYTES).expect("one alone has room");
         let full = CallError::Overloaded { bound: "max_queued_bytes", limit: MAX_QUEUED_BYTES };
-        assert_eq!(Reservation::take(&queued, 1).err(), Some(full));
+        assert_eq!(Reservation::take(&queued, 1, MAX_QUEUED_BYTES).err(), Some(full));
         drop(alone);
-        assert!(Reservation::take(&queued, 1).is_ok());
+        assert!(Reservation::take(&queued, 1, MAX_QUEUED_BYTES).is_ok());
         assert_eq!(queued.bytes.load(Ordering::Relaxed), 0);
     }
 }
