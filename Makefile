@@ -66,6 +66,10 @@ test-long: set-up-tests ## run the tests of scale, sweeps, seeded bugs, fuzzing,
 test-kafka: release ## test with Kafka's clients and tools: all, or those in NAMES, such as "kcat connect:kill"
 	tests/kafka/run "$(RELEASE)/quipu" $(NAMES)
 
+.PHONY: test-kubernetes
+test-kubernetes: release ## test the chart with real Pods: all tests, or those in NAMES, such as "lifecycle". Needs root
+	tests/kubernetes/run "$(RELEASE)/quipu" $(NAMES)
+
 .PHONY: install
 install: optimized ## install an optimized quipu and quipu-postgres, man pages and completions under PREFIX (default: ~/.local)
 	scripts/install "$(DIST)/quipu" "$(PREFIX)"

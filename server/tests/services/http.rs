@@ -136,7 +136,7 @@ async fn every_metric_is_documented_and_every_documented_one_exists() {
 
 #[test]
 fn every_alert_uses_documented_metrics_and_is_explained() {
-    let (alerts, documented) = (file("packaging/alerts.yml"), rows(&file("docs/monitoring.md")));
+    let (alerts, documented) = (file("packaging/helm/alerts.yml"), rows(&file("docs/monitoring.md")));
     let named: BTreeSet<&str> = alerts.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
     let explained: BTreeSet<&str> =
         documented.iter().map(String::as_str).filter(|name| name.starts_with("Quipu")).collect();
