@@ -37,7 +37,7 @@ pub mod system;
 pub mod telemetry;
 
 pub use metrics::MetricsSnapshot;
-pub use pages::Pages;
+pub use pages::{Forward, Pages, Transport};
 pub use quipu_node::{Completeness, LogCopy, Recovered, RecoveryError, RecoveryMode};
 pub use security::SecurityError;
 pub use server::{Failure, KvFactory, NodeEnvironment, Server, StartError, recover};

@@ -12,9 +12,37 @@ use crate::TIMEOUT;
 /// # Errors
 /// If there is no answer, or none in HTTP.
 pub async fn http_get(address: &str, path: &str) -> io::Result<(u16, String)> {
+    let answer = http_request(address, &format!("GET {path}"), &[("host", address)], "").await?;
+    Ok((answer.status, answer.body))
+}
+
+/// An answer in HTTP.
+#[derive(Debug)]
+pub struct HttpAnswer {
+    /// The status code.
+    pub status: u16,
+    /// The status line and the headers.
+    pub head: String,
+    /// The body.
+    pub body: String,
+}
+
+/// Sends a request in plaintext to `address`. `method_and_path` is a text such as `POST /login`.
+///
+/// # Errors
+/// If there is no answer, or none in HTTP.
+pub async fn http_request(
+    address: &str,
+    method_and_path: &str,
+    headers: &[(&str, &str)],
+    body: &str,
+) -> io::Result<HttpAnswer> {
+    let headers: String = headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
+    let length = body.len();
+    let request =
+        format!("{method_and_path} HTTP/1.1\r\n{headers}content-length: {length}\r\nconnection: close\r\n\r\n{body}");
     let asked = async {
         let mut connection = system::environment().network.connect(address).await?;
-        let request = format!("GET {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n");
         connection.write_all(request.as_bytes()).await?;
         let mut answer = String::new();
         connection.read_to_string(&mut answer).await?;
@@ -34,8 +62,8 @@ pub async fn metric(address: &str, name: &str) -> u64 {
     sample.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("{name} is not in {page}"))
 }
 
-fn parsed(answer: &str) -> Option<(u16, String)> {
+fn parsed(answer: &str) -> Option<HttpAnswer> {
     let (head, body) = answer.split_once("\r\n\r\n")?;
     let status = head.split(' ').nth(1)?.parse().ok()?;
-    Some((status, body.to_owned()))
+    Some(HttpAnswer { status, head: head.to_owned(), body: body.to_owned() })
 }

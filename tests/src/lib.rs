@@ -53,7 +53,7 @@ pub use copies::Copies;
 pub use gate::Gate;
 pub use history::{History, Step};
 pub use hosts::{Cut, Hosts, Slow};
-pub use http::{http_get, metric};
+pub use http::{HttpAnswer, http_get, http_request, metric};
 pub use identity::{Identity, certificate_in};
 pub use load::Load;
 pub use lossy_disk::LossyDisk;

@@ -90,6 +90,8 @@ emptyDir: {}
 {{- $config := dict "advertise" (print "{hostname}." $domain ":7001") "join" (print $domain ":7001") "kafka" $kafka }}
 {{- $_ := set $config "raft" (dict "rejoin_after_removal" true) }}
 {{- $_ := set $config "security" (ternary (dict "certs_dir" "/certs") (dict "insecure" true) .Values.tls.enabled) }}
+{{- $service := print .Release.Name "." .Release.Namespace ".svc" }}
+{{- $_ := set $config "server" (dict "console_hosts" (compact (list .Release.Name $service .Values.console.ingress.host))) }}
 {{- if .Values.monitoring.enabled }}
 {{- $_ := set $config "metrics" "0.0.0.0:7201" }}
 {{- end }}

@@ -3,7 +3,9 @@
 use std::net::IpAddr;
 
 use http::uri::Authority;
-use http::{HeaderValue, Method, Request, Response};
+use http::{HeaderValue, Method, Request, Response, StatusCode};
+
+use crate::ConsoleConfig;
 
 /// Headers of every response. They allow only the console's own scripts and styles, and forbid framing and caching.
 const HEADERS: [(&str, &str); 6] = [
@@ -20,10 +22,23 @@ const HEADERS: [(&str, &str); 6] = [
     ("cache-control", "no-store"),
 ];
 
+/// The way in which a request has reached the node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Transport {
+    /// Without encryption. That is possible even if the node has TLS.
+    Plaintext,
+    /// Over the node's TLS.
+    Tls,
+}
+
 /// The reason for which a request is refused before it is looked at.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Refusal {
-    #[error("Host {0:?} is refused: use an IP address, localhost, the advertised name, or TLS")]
+    #[error("this node requires TLS: use https://, or set server.console_proxy_ends_tls for a proxy that ends TLS")]
+    Plaintext,
+    #[error("this node requires TLS: use https://. A proxy that ends TLS must send X-Forwarded-Proto: https")]
+    PlaintextAtProxy,
+    #[error("Host {0:?} is refused: use an IP address, localhost or TLS, or add the name to server.console_hosts")]
     Host(String),
     #[error("this method is refused: expected GET, HEAD or POST")]
     Method,
@@ -31,14 +46,34 @@ pub(crate) enum Refusal {
     Origin { host: String },
 }
 
-/// Refuses a request that another web site has caused, unless the user has followed a link. Also refuses unknown host
-/// names without TLS, and unsupported methods. `address` is the node's own address.
-pub(crate) fn check<B>(request: &Request<B>, address: &str, has_tls: bool) -> Result<(), Refusal> {
+impl Refusal {
+    pub(crate) const fn status(&self) -> StatusCode {
+        match self {
+            Self::Plaintext | Self::PlaintextAtProxy => StatusCode::BAD_REQUEST,
+            Self::Host(_) | Self::Method | Self::Origin { .. } => StatusCode::FORBIDDEN,
+        }
+    }
+}
+
+/// Refuses a request that another web site has caused, unless the user has followed a link. Also refuses plaintext if the
+/// node has TLS, unknown host names in plaintext, and unsupported methods.
+pub(crate) fn check<B>(request: &Request<B>, transport: Transport, config: &ConsoleConfig) -> Result<(), Refusal> {
     let header = |name| request.headers().get(name).map(|value| value.to_str().unwrap_or("?"));
+    let has_tls = config.certs.is_some();
+    if has_tls && transport == Transport::Plaintext {
+        if !config.proxy_ends_tls {
+            return Err(Refusal::Plaintext);
+        }
+        // The header proves nothing against an attacker. It keeps a browser that has not used TLS from getting the login
+        // form, and from sending a password in plaintext.
+        if header("x-forwarded-proto") != Some("https") {
+            return Err(Refusal::PlaintextAtProxy);
+        }
+    }
     let host = header("host").unwrap_or_default();
     // An attacker can point a DNS name of their own at this machine (DNS rebinding), and the browser would treat the
     // console as part of their site. With TLS, the certificate would not match that name.
-    if !has_tls && !is_own_host(host, address) {
+    if transport == Transport::Plaintext && !is_own_host(host, config) {
         return Err(Refusal::Host(host.to_owned()));
     }
     if !matches!(*request.method(), Method::GET | Method::HEAD | Method::POST) {
@@ -58,11 +93,11 @@ pub(crate) fn check<B>(request: &Request<B>, address: &str, has_tls: bool) -> Re
     Ok(())
 }
 
-/// Returns true if `host` is localhost, an IP address, or the name in the node's own `address`.
-fn is_own_host(host: &str, address: &str) -> bool {
+/// Returns true if `host` is localhost, an IP address, a configured name, or the node's advertised one.
+fn is_own_host(host: &str, config: &ConsoleConfig) -> bool {
     let Some(name) = name_in(host) else { return false };
     let is_ip_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
-    name == "localhost" || is_ip_address || Some(name) == name_in(address)
+    name == "localhost" || is_ip_address || config.hosts.contains(&name) || Some(name) == name_in(&config.address)
 }
 
 /// Returns `address` without its port, in lower case.
@@ -89,21 +124,48 @@ pub(crate) fn local_path(path: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
+    use quipu_admin::doctor::Site;
+    use quipu_sdk::NodeId;
+
     use super::*;
 
-    fn is_allowed(method: &str, headers: &[(&str, &str)]) -> bool {
+    fn without_tls() -> ConsoleConfig {
+        ConsoleConfig {
+            node: NodeId::new(1),
+            address: "db1:7001".to_owned(),
+            hosts: vec!["console.example.com".to_owned()],
+            proxy_ends_tls: false,
+            certs: None,
+            site: Site { restart_command: String::new(), renew_command: String::new(), node_dir: None },
+        }
+    }
+
+    fn request(method: &str, headers: &[(&str, &str)]) -> Request<()> {
         let request = headers
             .iter()
             .fold(Request::builder().method(method), |request, (name, value)| request.header(*name, *value));
-        check(&request.body(()).expect("a request"), "db1:7001", false).is_ok()
+        request.body(()).expect("a request")
+    }
+
+    fn is_allowed(method: &str, headers: &[(&str, &str)]) -> bool {
+        check(&request(method, headers), Transport::Plaintext, &without_tls()).is_ok()
+    }
+
+    #[test]
+    fn node_with_tls_accepts_plaintext_only_by_its_setting() {
+        let proxied = request("GET", &[("host", "console.example.com"), ("x-forwarded-proto", "https")]);
+        let mut config = ConsoleConfig { certs: Some("certs".into()), ..without_tls() };
+        assert!(matches!(check(&proxied, Transport::Plaintext, &config), Err(Refusal::Plaintext)));
+        config.proxy_ends_tls = true;
+        assert!(check(&proxied, Transport::Plaintext, &config).is_ok());
     }
 
     #[test]
     fn names_that_others_control_are_refused_without_tls() {
-        for host in ["localhost:1", "127.0.0.1:1", "[::1]:1", "DB1"] {
+        for host in ["localhost:1", "127.0.0.1:1", "[::1]:1", "DB1", "Console.example.com:443"] {
             assert!(is_allowed("GET", &[("host", host)]), "{host}");
         }
-        for host in ["", "example.com", "localhost.example.com:1", "127.0.0.1.example.com"] {
+        for host in ["", "example.com", "a.console.example.com", "localhost.example.com:1", "127.0.0.1.example.com"] {
             assert!(!is_allowed("GET", &[("host", host)]), "{host}");
         }
     }

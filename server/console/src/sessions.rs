@@ -5,25 +5,28 @@
 //!
 //! A session is named by a cookie. A proxy that logs people in at an OpenID provider sends their token with each
 //! request instead, in the header `authorization`. That header then names the session.
+//!
+//! A cookie and a form token have the form `NODE.RANDOM`, so that other nodes can find the session.
 
 use std::collections::VecDeque;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use http::HeaderMap;
-use http::header::{AUTHORIZATION, COOKIE};
+use http::header::AUTHORIZATION;
 use parking_lot::Mutex;
 use quipu_admin::doctor::Scope;
 use quipu_admin::failure::Failure;
 use quipu_sdk::system::tls::{Pem, SystemTls};
 use quipu_sdk::{
-    AccessError, Client, ClientConfig, Denial, Digest, Environment, LogQuery, Login, RequestError, Secret, Token,
-    UserName,
+    AccessError, Client, ClientConfig, Denial, Digest, Environment, LogQuery, Login, NodeId, RequestError, Secret,
+    Token, UserName,
 };
 
-use crate::ConsoleConfig;
 use crate::trends::Trends;
+use crate::{ConsoleConfig, cookie};
 
 /// Maximum number of sessions on a node. A login beyond this limit ends the oldest session of the same user, or the
 /// oldest of all if that user has none.
@@ -41,13 +44,12 @@ const UNCONFIRMED: &str = "Your login cannot be confirmed: this node reaches no 
 
 /// The open sessions of one node.
 pub(crate) struct Sessions {
-    /// The node's address, to which the client of each session connects.
+    node: NodeId,
+    /// The address at which the client of each session finds the node. It is not the advertised one, whose name may not
+    /// resolve while the node is unwell, which is when its console is needed most.
     address: String,
     /// Directory with the cluster's CAs. `None` without TLS.
     certs: Option<PathBuf>,
-    /// Name of the session cookie. It contains the node's address, because browsers share cookies between the ports of
-    /// one host.
-    cookie: String,
     environment: Environment,
     /// The sessions, oldest first.
     open: Mutex<Vec<Arc<Session>>>,
@@ -73,15 +75,16 @@ pub(crate) struct Session {
 }
 
 impl Sessions {
-    pub(crate) fn new(config: &ConsoleConfig, environment: Environment) -> Self {
-        let cookie = format!(
-            "__Host-quipu-{}",
-            config.address.replace(|character: char| !character.is_ascii_alphanumeric(), "-")
-        );
+    /// Creates the sessions of the node that listens for clients on `listen`.
+    pub(crate) fn new(config: &ConsoleConfig, listen: SocketAddr, environment: Environment) -> Self {
+        let mut address = listen;
+        if listen.ip().is_unspecified() {
+            address.set_ip(if listen.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() });
+        }
         Self {
-            address: config.address.clone(),
+            node: config.node,
+            address: address.to_string(),
             certs: config.certs.clone(),
-            cookie,
             environment,
             open: Mutex::default(),
         }
@@ -98,7 +101,7 @@ impl Sessions {
             return Ok(open.first().cloned());
         }
         let bearer = headers.get(AUTHORIZATION).and_then(|header| header.to_str().ok()?.strip_prefix("Bearer "));
-        let known = self.find(self.cookie_in(headers)).or_else(|| self.find(bearer.map(str::as_bytes)));
+        let known = self.find(cookie::value(headers)).or_else(|| self.find(bearer.map(str::as_bytes)));
         let Some(session) = known else {
             let Some(token) = bearer else { return Ok(None) };
             return self.open_for_proxy(token).await;
@@ -110,7 +113,7 @@ impl Sessions {
         Ok(None)
     }
 
-    /// Logs in with a secret or a password, and returns the cookie to set.
+    /// Logs in with a secret or a password, and returns the value of the cookie.
     pub(crate) async fn begin(&self, user: &str, secret: &str) -> Result<String, Failure> {
         let (Ok(user), Ok(secret)) = (user.parse(), Secret::from_line(secret)) else {
             return Err(Failure::Refused(WRONG_SECRET.to_owned()));
@@ -118,7 +121,7 @@ impl Sessions {
         self.open_with_cookie(Login::new(user, &secret)).await
     }
 
-    /// Logs in with a token of the OpenID provider, and returns the cookie to set.
+    /// Logs in with a token of the OpenID provider, and returns the value of the cookie.
     pub(crate) async fn begin_with_token(&self, token: &str) -> Result<String, Failure> {
         self.open_with_cookie(login_with(token)?).await
     }
@@ -137,7 +140,7 @@ impl Sessions {
     async fn open_with_cookie(&self, login: Login) -> Result<String, Failure> {
         let cookie = self.token();
         self.open(&cookie, login).await?;
-        Ok(format!("{}={cookie}; Path=/; Secure; HttpOnly; SameSite=Lax", self.cookie))
+        Ok(cookie)
     }
 
     /// Adds a session that the secret text `key` names, if the cluster accepts `login`.
@@ -185,14 +188,6 @@ impl Sessions {
         self.open.lock().retain(|other| other.id != session.id);
     }
 
-    /// Returns the value of the session cookie.
-    fn cookie_in<'a>(&self, headers: &'a HeaderMap) -> Option<&'a [u8]> {
-        let headers = headers.get_all(COOKIE);
-        let mut cookies = headers.into_iter().flat_map(|header| header.as_bytes().split(|byte| *byte == b';'));
-        let prefix = format!("{}=", self.cookie);
-        cookies.find_map(|cookie| cookie.trim_ascii().strip_prefix(prefix.as_bytes()))
-    }
-
     /// Returns the session that `key` names. Removes the expired sessions first.
     fn find(&self, key: Option<&[u8]>) -> Option<Arc<Session>> {
         let mut open = self.open.lock();
@@ -230,8 +225,15 @@ impl Sessions {
 
     /// Returns a new random text, for a cookie or a form token.
     fn token(&self) -> String {
-        Secret::generate(&*self.environment.random).expose()[Secret::PREFIX.len()..].to_owned()
+        let random = Secret::generate(&*self.environment.random);
+        format!("{}.{}", self.node, &random.expose()[Secret::PREFIX.len()..])
     }
+}
+
+/// Returns the node that has made `text`, which is the value of a cookie or a form token.
+pub(crate) fn home_of(text: &[u8]) -> Option<NodeId> {
+    let (node, _) = str::from_utf8(text).ok()?.split_once('.')?;
+    node.parse().ok().map(NodeId::new)
 }
 
 fn login_with(token: &str) -> Result<Login, Failure> {

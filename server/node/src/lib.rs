@@ -65,7 +65,10 @@ pub use errors::{
     AllocateProducerError, CatalogError, ChangeLogError, CreateLogError, Fatal, LogLookupError, NodeStartError,
     PlacementError,
 };
-pub use facade::{CoordinatorLookupError, FailedReplica, LocalAccessRules, PeersService, RaftNode, SleepingReplica};
+pub use facade::{
+    CoordinatorLookupError, FailedReplica, ForwardError, LocalAccessRules, PageHandler, PeersService, RaftNode,
+    SleepingReplica,
+};
 pub use leaders::{Broker, Leaders, Location, Locations};
 pub use leadership::{Leadership, LeadershipLoss, TransferError};
 pub use placement::{Election, PartitionTarget, Placement, ReassignError};

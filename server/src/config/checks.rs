@@ -7,7 +7,8 @@ use quipu_protocol::NodeId;
 
 use super::draft::Draft;
 use super::keys::{
-    ADVERTISE, HTTP, JOIN, KAFKA_ADVERTISE, KAFKA_LISTEN, LISTEN, METRICS, NODE_ID, OTLP_ENDPOINT, PEERS, ZONE,
+    ADVERTISE, CONSOLE_HOSTS, HTTP, JOIN, KAFKA_ADVERTISE, KAFKA_LISTEN, LISTEN, METRICS, NODE_ID, OTLP_ENDPOINT,
+    PEERS, ZONE,
 };
 use super::listeners::{self, ListenerConfig};
 use super::oauth::OauthConfig;
@@ -37,6 +38,7 @@ impl Draft {
         if let Some(join) = &self.join {
             check_address(JOIN, join, Port::Known)?;
         }
+        self.console_host_names()?;
         if let Some(zone) = &self.zone {
             check_zone(zone)?;
         }
@@ -49,6 +51,25 @@ impl Draft {
     fn kafka_listeners(&self) -> Result<Vec<ListenerConfig>, ConfigError> {
         let Some(listen) = &self.kafka else { return Ok(Vec::new()) };
         listeners::parse(listen, self.kafka_advertise.as_deref(), &self.listener_options)
+    }
+
+    /// Returns the console's further names, in lower case.
+    fn console_host_names(&self) -> Result<Vec<String>, ConfigError> {
+        let is_allowed = |character: char| character.is_ascii_alphanumeric() || "._-".contains(character);
+        let listed = self.console_hosts.as_deref().unwrap_or_default().split(',').map(str::trim);
+        let mut names = Vec::new();
+        for name in listed.filter(|name| !name.is_empty()) {
+            if !name.chars().all(is_allowed) {
+                let expected = "a host name without a scheme, a port or a wildcard, such as console.example.com";
+                return Err(ConfigError::BadValue {
+                    key: CONSOLE_HOSTS.to_owned(),
+                    found: format!("{name:?}"),
+                    expected,
+                });
+            }
+            names.push(name.to_ascii_lowercase());
+        }
+        Ok(names)
     }
 
     /// Required keys that are not set.
@@ -107,6 +128,7 @@ impl Draft {
             node: NodeId::new(node),
             listen,
             kafka_listeners: self.kafka_listeners()?,
+            console_hosts: self.console_host_names()?,
             http: self.http,
             metrics: self.metrics,
             certs_directory: self.certs_directory,

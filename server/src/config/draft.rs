@@ -8,8 +8,8 @@ use toml::{Table, Value};
 
 use super::ConfigError;
 use super::keys::{
-    ADVERTISE, CERTS_DIR, DATA_DIR, HOSTNAME, HTTP, IgnoredVariable, JOIN, KAFKA_ADVERTISE, KAFKA_LISTEN, KEY_FILE,
-    LISTEN, METRICS, NODE_ID, OAUTH, OTHERS, OTLP_ENDPOINT, PEERS, STORE, ZONE,
+    ADVERTISE, CERTS_DIR, CONSOLE_HOSTS, DATA_DIR, HOSTNAME, HTTP, IgnoredVariable, JOIN, KAFKA_ADVERTISE,
+    KAFKA_LISTEN, KEY_FILE, LISTEN, METRICS, NODE_ID, OAUTH, OTHERS, OTLP_ENDPOINT, PEERS, STORE, ZONE,
 };
 use super::listeners::{LISTENERS, OptionKey};
 use super::machine::Machine;
@@ -36,6 +36,8 @@ pub struct Draft {
     pub(super) kafka_advertise: Option<String>,
     pub(super) listener_options: BTreeMap<OptionKey, String>,
     pub(super) certs_directory: Option<PathBuf>,
+    /// The names, with commas between them.
+    pub(super) console_hosts: Option<String>,
     pub(super) otlp_endpoint: Option<String>,
     pub(super) join: Option<String>,
     pub(super) zone: Option<String>,
@@ -120,6 +122,7 @@ impl Draft {
             Value::String(address) if key == KAFKA_ADVERTISE => Ok(self.kafka_advertise(address)),
             Value::Array(_) if key == KAFKA_LISTEN => Ok(self.kafka(joined(key, value)?)),
             Value::Array(_) if key == KAFKA_ADVERTISE => Ok(self.kafka_advertise(joined(key, value)?)),
+            value if key == CONSOLE_HOSTS => Ok(self.console_hosts(joined(key, value)?)),
             value if key == LISTENERS => self.listener_tables(value),
             Value::String(address) if key == STORE => Ok(self.store(address)),
             Value::String(path) if key == KEY_FILE => Ok(self.key_file(path)),
@@ -264,6 +267,13 @@ impl Draft {
         self.note_origin(CERTS_DIR)
     }
 
+    /// Sets further host names under which browsers reach the console, with commas between them. Default: none.
+    #[must_use]
+    pub fn console_hosts(mut self, names: impl Into<String>) -> Self {
+        self.console_hosts = Some(names.into());
+        self.note_origin(CONSOLE_HOSTS)
+    }
+
     /// Sets the address of the collector that receives the spans of traced appends, by OTLP over
     /// gRPC. Default: none, and no append is traced.
     #[must_use]
@@ -359,6 +369,7 @@ impl Draft {
         match key {
             OTLP_ENDPOINT => Ok(self.otlp_endpoint(value)),
             CERTS_DIR => Ok(self.certs_directory(value)),
+            CONSOLE_HOSTS => Ok(self.console_hosts(value)),
             _ if OAUTH.contains(&key) => self.oauth(key, value),
             STORE => Ok(self.store(value)),
             KEY_FILE => Ok(self.key_file(value)),
@@ -405,6 +416,7 @@ impl Draft {
             (PEERS, (!peers.is_empty()).then(|| peers.join(","))),
             (STORE, self.store.clone()),
             (KEY_FILE, self.key_file.as_ref().map(|path| path.display().to_string())),
+            (CONSOLE_HOSTS, self.console_hosts.clone()),
             (KAFKA_LISTEN, self.kafka.clone()),
             (KAFKA_ADVERTISE, self.kafka_advertise.clone()),
             (CERTS_DIR, self.certs_directory.as_ref().map(|path| path.display().to_string())),

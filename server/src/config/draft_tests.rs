@@ -200,3 +200,17 @@ fn sizes_and_durations_have_units_in_files_and_flags() {
     let refused = draft.set_text("raft.max_awake_logs=1kB").expect_err("a count has no unit");
     assert_eq!(refused.to_string(), "raft.max_awake_logs = \"1kB\": expected a number that is not negative");
 }
+
+#[test]
+fn hosts_of_the_console_are_plain_names() {
+    let with = |hosts: &str| {
+        let text = format!("node_id = 1\npeers = {{ 1 = '127.0.0.1:7001' }}\nserver.console_hosts = {hosts}");
+        Draft::new().toml(&text).and_then(Draft::validate)
+    };
+    let config = with("['Console.example.com', 'quipu-console']").expect("valid");
+    assert_eq!(config.console_hosts(), ["console.example.com", "quipu-console"]);
+    for hosts in ["'https://a.example'", "'a.example:443'", "['*.example']"] {
+        let refusal = with(hosts).expect_err(hosts).to_string();
+        assert!(refusal.contains("without a scheme, a port or a wildcard"), "{refusal}");
+    }
+}

@@ -128,6 +128,7 @@ impl Draft {
             HTTP => Ok(self.http(text)),
             METRICS => Ok(self.metrics(text)),
             OTLP_ENDPOINT => Ok(self.otlp_endpoint(text)),
+            keys::CONSOLE_HOSTS => Ok(self.console_hosts(text)),
             KAFKA_LISTEN => Ok(self.kafka(text)),
             KAFKA_ADVERTISE => Ok(self.kafka_advertise(text)),
             _ if keys::OAUTH.contains(&key) => self.oauth(key, text),

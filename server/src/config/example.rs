@@ -71,6 +71,14 @@ pub fn example() -> String {
                      # key_file = \"/etc/quipu/archive.key\"\n",
                 );
             }
+            if section == "server" {
+                text.push_str(
+                    "\n# Names under which browsers reach the console through a proxy or a load\n\
+                     # balancer. Without TLS up to the node, the console refuses all other names but\n\
+                     # localhost and the node's own. Default: none.\n\
+                     # console_hosts = [\"console.example.com\"]\n",
+                );
+            }
             if section == "kafka" {
                 text.push_str(
                     "\n# Listeners for Kafka's clients, each as host:port or NAME://host:port. A name\n\

@@ -17,6 +17,7 @@ pub(super) const STORE: &str = "archive.store";
 pub(super) const KEY_FILE: &str = "archive.key_file";
 pub(super) const KAFKA_LISTEN: &str = "kafka.listen";
 pub(super) const KAFKA_ADVERTISE: &str = "kafka.advertise";
+pub(super) const CONSOLE_HOSTS: &str = "server.console_hosts";
 pub(super) const OTLP_ENDPOINT: &str = "telemetry.otlp_endpoint";
 pub(super) const OAUTH_ISSUER: &str = "oauth.issuer";
 pub(super) const OAUTH_AUDIENCE: &str = "oauth.audience";
@@ -26,7 +27,7 @@ pub(super) const OAUTH_CA_FILE: &str = "oauth.ca_file";
 /// The keys that describe the OpenID provider.
 pub(super) const OAUTH: [&str; 5] = [OAUTH_ISSUER, OAUTH_AUDIENCE, OAUTH_USER_CLAIM, OAUTH_JWKS, OAUTH_CA_FILE];
 /// All keys that are not in the table of settings, in the order of the example file.
-pub(super) const OTHERS: [&str; 20] = [
+pub(super) const OTHERS: [&str; 21] = [
     NODE_ID,
     LISTEN,
     ADVERTISE,
@@ -38,6 +39,7 @@ pub(super) const OTHERS: [&str; 20] = [
     PEERS,
     STORE,
     KEY_FILE,
+    CONSOLE_HOSTS,
     KAFKA_LISTEN,
     KAFKA_ADVERTISE,
     CERTS_DIR,

@@ -67,6 +67,7 @@ pub struct ServerConfig {
     kafka_listeners: Vec<ListenerConfig>,
     certs_directory: Option<PathBuf>,
     oauth: Option<OauthConfig>,
+    console_hosts: Vec<String>,
     otlp_endpoint: Option<String>,
     join: Option<String>,
     zone: Option<String>,
@@ -122,6 +123,11 @@ impl ServerConfig {
     /// The OpenID provider whose tokens are accepted; `None` without one.
     pub(crate) fn oauth(&self) -> Option<&OauthConfig> {
         self.oauth.as_ref()
+    }
+
+    /// Further names under which browsers reach the console, in lower case.
+    pub fn console_hosts(&self) -> &[String] {
+        &self.console_hosts
     }
 
     /// Address of the collector for spans (OTLP over gRPC), `host:port`; `None` without one.

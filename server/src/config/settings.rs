@@ -208,6 +208,8 @@ settings! {
             "Number of cursors with their own series in /metrics, of logs that this node leads. quipu_cursors_not_shown is the number of the others. Also limits the series of consumer groups.";
         console = "server.console", Switch, 1, 0 => 1,
             "Serves the web console on the HTTP address.";
+        console_proxy_ends_tls = "server.console_proxy_ends_tls", Switch, 0, 0 => 1,
+            "Lets a node with TLS serve the console in plaintext to a proxy that ends TLS, and that sends X-Forwarded-Proto: https. Passwords and records then cross the network behind the proxy without encryption. A proxy that connects with TLS does not need it.";
         reflection = "server.reflection", Switch, 1, 0 => 1,
             "Support gRPC reflection (grpc.reflection.v1), for tools such as grpcurl.";
         shutdown_grace_ms = "server.shutdown_grace_ms", Milliseconds, 10_000, 0 => 600_000,

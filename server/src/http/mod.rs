@@ -45,7 +45,7 @@ use self::admission::{Admission, Ticket};
 use crate::health::Health;
 use crate::listener::{self, ConnectionLimit};
 use crate::metrics::MetricsSnapshot;
-use crate::pages::Pages;
+use crate::pages::{self, Pages, Transport};
 use crate::security::{Accepted, Caller, Connection, Need, Port};
 use crate::services::SharedNode;
 
@@ -65,7 +65,7 @@ pub(crate) struct HttpState {
     /// CPU time of the node's process, microseconds.
     pub(crate) cpu_micros: Arc<dyn Fn() -> u64 + Send + Sync>,
     pub(crate) paths: Paths,
-    pub(crate) pages: Arc<OnceLock<Pages>>,
+    pub(crate) pages: Arc<OnceLock<Arc<dyn Pages>>>,
 }
 
 /// The paths that an address serves.
@@ -176,17 +176,21 @@ async fn answer_one(connection: Incoming, ticket: Ticket, environment: &Environm
 async fn answer(state: &HttpState, client: Option<Arc<Connection>>, request: Request<Body>) -> Response<Full<Bytes>> {
     let (request, body) = request.into_parts();
     let path = request.uri.path();
+    let endpoint = Endpoint::at(path, state.paths);
+    // The pages check the host themselves, because they may have further names.
+    if let (None, Paths::All, Some(pages)) = (endpoint, state.paths, state.pages.get()) {
+        return page(state, &**pages, client, Request::from_parts(request, body)).await;
+    }
     let is_local_only = state.shared.security.is_none() && state.shared.settings.insecure == 0;
     if is_local_only && request.headers.get(HOST).is_some_and(is_public_name) {
         return text(StatusCode::FORBIDDEN, "this Host is refused: use localhost or an IP address, or set up TLS\n");
     }
-    let Some(endpoint) = Endpoint::at(path, state.paths) else {
-        return match (state.paths, state.pages.get()) {
-            (Paths::All, Some(pages)) => page(state, pages, client, Request::from_parts(request, body)).await,
-            (Paths::All, None) => {
+    let Some(endpoint) = endpoint else {
+        return match state.paths {
+            Paths::All => {
                 text(StatusCode::NOT_FOUND, "not found: expected /metrics, /healthz, /serving, /readyz or /may-stop\n")
             }
-            (Paths::OpenMetrics, _) => text(StatusCode::NOT_FOUND, "not found: expected /metrics\n"),
+            Paths::OpenMetrics => text(StatusCode::NOT_FOUND, "not found: expected /metrics\n"),
         };
     };
     if !matches!(request.method, Method::GET | Method::HEAD) {
@@ -232,19 +236,19 @@ fn is_public_name(host: &HeaderValue) -> bool {
 
 async fn page(
     state: &HttpState,
-    pages: &Pages,
+    pages: &dyn Pages,
     client: Option<Arc<Connection>>,
     request: Request<Body>,
 ) -> Response<Full<Bytes>> {
-    if client.is_some_and(|client| !client.is_encrypted()) {
-        return text(StatusCode::BAD_REQUEST, "this node requires TLS: use https://\n");
-    }
+    let is_encrypted = client.is_some_and(|client| client.is_encrypted());
+    let transport = if is_encrypted { Transport::Tls } else { Transport::Plaintext };
     let (request, body) = request.into_parts();
     let Ok(body) = Limited::new(body, MAX_BODY_BYTES).collect().await else {
         return text(StatusCode::PAYLOAD_TOO_LARGE, format!("expected a body of at most {MAX_BODY_BYTES} bytes\n"));
     };
+    let forward = pages::forward_from(state.shared.node.clone());
     // A page runs in a task of its own, so that it delays no probe.
-    let answer = pages(Request::from_parts(request, body.to_bytes()));
+    let answer = pages.answer(Request::from_parts(request, body.to_bytes()), transport, forward);
     match state.shared.environment.tasks.start("page", answer).await {
         Some(response) => response.map(Full::new),
         None => text(StatusCode::INTERNAL_SERVER_ERROR, "the page has failed: see the node's log\n"),

@@ -26,7 +26,7 @@ pub(super) struct BoundPorts {
 pub(super) struct Ports {
     pub(super) http: Option<SocketAddr>,
     pub(super) kafka: Option<SocketAddr>,
-    pub(super) pages: Arc<OnceLock<Pages>>,
+    pub(super) pages: Arc<OnceLock<Arc<dyn Pages>>>,
     accepting: Mutex<Vec<Task>>,
 }
 

@@ -59,7 +59,7 @@ use crate::grpc::{ClusterCheck, Grpc, LoginLayer, MAX_ACCESS_MESSAGE_BYTES, MAX_
 use crate::health::Health;
 use crate::listener::{self, ConnectionLimit, Warnings};
 use crate::metrics::MetricsSnapshot;
-use crate::pages::Pages;
+use crate::pages::{self, Pages};
 use crate::reflection;
 use crate::security::{self, Accepted, Port, Security, SecurityError};
 use crate::services::background::BackgroundReads;
@@ -329,8 +329,10 @@ impl Server {
         self.ports.http
     }
 
-    /// Lets `pages` answer all other paths of the HTTP address. Only the first call has an effect.
-    pub fn mount(&self, pages: Pages) {
+    /// Lets `pages` answer all other paths of the HTTP address, and the requests that other nodes forward. Only the first
+    /// call has an effect.
+    pub fn mount(&self, pages: Arc<dyn Pages>) {
+        self.shared.node.answer_forwarded_pages(pages::handler_of(Arc::clone(&pages)));
         self.ports.pages.get_or_init(|| pages);
     }
 

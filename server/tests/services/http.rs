@@ -7,12 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quipu_protocol::environment::Environment;
+use http::{Request, Response};
+use quipu_protocol::environment::{BoxFuture, Environment};
 use quipu_protocol::v1;
 use quipu_protocol::v1::read_request::{From, Start};
 use quipu_sdk::{Client, ClientConfig};
 use quipu_server::config::Draft;
-use quipu_server::{NodeEnvironment, Server};
+use quipu_server::{Forward, NodeEnvironment, Pages, Server, Transport};
 use quipu_storage::{Kv, MemoryDisk, MemoryKv};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -267,15 +268,28 @@ async fn idle_connections_make_room_for_a_probe() {
     assert_eq!(unread.expect("the oldest one is closed"), 0);
 }
 
+/// Pages that report each request, and never answer.
+struct EndlessPages {
+    begun: tokio::sync::mpsc::UnboundedSender<()>,
+}
+
+impl Pages for EndlessPages {
+    fn answer(&self, request: Request<Bytes>, _: Transport, _: Forward) -> BoxFuture<'static, Response<Bytes>> {
+        self.answer_forwarded(request)
+    }
+
+    fn answer_forwarded(&self, _: Request<Bytes>) -> BoxFuture<'static, Response<Bytes>> {
+        self.begun.send(()).expect("the test listens");
+        Box::pin(std::future::pending())
+    }
+}
+
 #[tokio::test]
 async fn slow_pages_take_all_places_and_none_from_the_probes() {
     let settings = [("server.http_connections", 2), ("server.http_connection_ms", 60_000)];
     let node = Node::start_as(config_with(1, &settings)).await;
     let (begun, mut has_begun) = tokio::sync::mpsc::unbounded_channel();
-    node.server.mount(Arc::new(move |_request| {
-        begun.send(()).expect("the test listens");
-        Box::pin(std::future::pending())
-    }));
+    node.server.mount(Arc::new(EndlessPages { begun }));
     let mut browsers = Vec::new();
     for _ in 0..2 {
         let mut browser = within(node.environment.network.connect("http:1")).await.expect("is accepted");

@@ -15,6 +15,7 @@ mod checkpoints;
 mod command_line;
 mod configuration;
 mod console;
+mod console_proxies;
 mod console_topics;
 mod cursors;
 mod damage;

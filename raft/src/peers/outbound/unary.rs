@@ -10,10 +10,10 @@ use quipu_formats::peer::peers_client::PeersClient;
 use quipu_formats::peer::refusal::Reason;
 use quipu_formats::peer::{
     CompareReply, CompareRequest, ConfirmDownRequest, ConfirmStoreRequest, ElectionState, FetchChunkRequest,
-    FetchRequest, FetchedEntry, HandOverRequest, HelloRequest, Introduction, JoinReply, JoinRequest, LastEntry,
-    LocateRequest, LocatedReplica, NodeReport, ProposeReply, ProposeRequest, Refusal, SecureChunksRequest,
-    StatusRequest, StoreClaim, TransactReply, TransactRequest, fetch_reply, propose_reply, secure_chunks_request,
-    status_reply,
+    FetchRequest, FetchedEntry, ForwardPageRequest, HandOverRequest, HelloRequest, HttpRequest, HttpResponse,
+    Introduction, JoinReply, JoinRequest, LastEntry, LocateRequest, LocatedReplica, NodeReport, ProposeReply,
+    ProposeRequest, Refusal, SecureChunksRequest, StatusRequest, StoreClaim, TransactReply, TransactRequest,
+    fetch_reply, propose_reply, secure_chunks_request, status_reply,
 };
 use quipu_protocol::transport::{self, ChannelOptions};
 use quipu_protocol::{ClusterId, Digest, Index, LogId, NodeId, Term, v1};
@@ -261,6 +261,24 @@ impl Peers {
             return Err(self.refused(&address, refusal));
         }
         Ok(())
+    }
+
+    /// Returns the answer of the console of `node` to a browser's `request`.
+    pub async fn forward_page(
+        &self,
+        node: NodeId,
+        request: HttpRequest,
+        deadline: Duration,
+    ) -> Result<HttpResponse, UnaryError> {
+        let (address, client) = self.client_of(node)?;
+        // The answer may be the download of a record.
+        let mut client = client.max_decoding_message_size(MAX_MESSAGE_BYTES);
+        let request = ForwardPageRequest { from: Some(self.me()), to: node.get(), request: Some(request) };
+        let reply = self.within(&address, deadline, client.forward_page(request)).await?;
+        if let Some(refusal) = reply.refusal {
+            return Err(self.refused(&address, refusal));
+        }
+        reply.response.ok_or_else(|| UnaryError::Unreachable(format!("node {node}'s answer is empty")))
     }
 
     /// Ends the pauses of the links to `node`, which has just sent a message. Requests for votes

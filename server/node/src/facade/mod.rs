@@ -17,10 +17,11 @@ mod footprint;
 mod inspection;
 mod joining;
 mod lifecycle;
+mod pages;
 mod peer_service;
 mod topics;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use quipu_formats::peer::catalog_reply::Outcome;
 use quipu_formats::peer::peers_server::PeersServer;
@@ -60,6 +61,7 @@ use crate::transactions::Transactions;
 pub use access::LocalAccessRules;
 pub use coordinators::CoordinatorLookupError;
 pub use inspection::{FailedReplica, SleepingReplica};
+pub use pages::{ForwardError, PageHandler};
 pub use peer_service::PeersService;
 
 /// A running node. Clones are handles to the same one. When the last is
@@ -92,6 +94,8 @@ struct Components {
     reports: Arc<Reports>,
     transactions: Arc<Transactions>,
     topology: Topology,
+    /// Set once the program has mounted a console.
+    page_handler: OnceLock<PageHandler>,
 }
 
 /// The components that add and remove nodes and replicas.
@@ -177,6 +181,7 @@ impl Components {
             reports,
             transactions,
             topology: Topology { members, placement, repair },
+            page_handler: OnceLock::new(),
         }
     }
 

@@ -7,10 +7,10 @@ use futures_util::{Stream, StreamExt as _};
 use quipu_formats::peer::peers_server::Peers as PeersRpc;
 use quipu_formats::peer::{
     self, CompareReply, CompareRequest, ConfirmDownReply, ConfirmDownRequest, ConfirmStoreReply, ConfirmStoreRequest,
-    FetchChunkReply, FetchChunkRequest, FetchReply, FetchRequest, Fetched, Frame, HandOverReply, HandOverRequest,
-    HelloReply, HelloRequest, JoinReply, JoinRequest, LocateReply, LocateRequest, ProposeReply, ProposeRequest,
-    RelayMessage, SecureChunksReply, SecureChunksRequest, StatusReply, StatusRequest, TransactReply, TransactRequest,
-    fetch_reply, join_reply, propose_reply, refusal as refused, status_reply,
+    FetchChunkReply, FetchChunkRequest, FetchReply, FetchRequest, Fetched, ForwardPageReply, ForwardPageRequest, Frame,
+    HandOverReply, HandOverRequest, HelloReply, HelloRequest, JoinReply, JoinRequest, LocateReply, LocateRequest,
+    ProposeReply, ProposeRequest, RelayMessage, SecureChunksReply, SecureChunksRequest, StatusReply, StatusRequest,
+    TransactReply, TransactRequest, fetch_reply, join_reply, propose_reply, refusal as refused, status_reply,
 };
 use quipu_protocol::transport::CertifiedNode;
 use quipu_protocol::{Index, LogId, NodeId, ReplicaId};
@@ -239,6 +239,20 @@ impl PeersRpc for PeersService {
             checked.map_err(|error| refusal(refused::Reason::NotNow, error.to_string()))
         };
         Ok(Response::new(ConfirmStoreReply { refusal: confirmed.await.err() }))
+    }
+
+    async fn forward_page(&self, request: Request<ForwardPageRequest>) -> Result<Response<ForwardPageReply>, Status> {
+        let ForwardPageRequest { from, to, request } = authenticate(request, |message| &message.from)?;
+        let answered = async {
+            self.admit(from.as_ref(), to)?;
+            let without_console = || refusal(refused::Reason::NotNow, "this node serves no console");
+            let handler = self.parts.page_handler.get().ok_or_else(without_console)?;
+            Ok(handler(request.unwrap_or_default()).await)
+        };
+        Ok(Response::new(match answered.await {
+            Ok(response) => ForwardPageReply { response: Some(response), refusal: None },
+            Err(refusal) => ForwardPageReply { response: None, refusal: Some(refusal) },
+        }))
     }
 
     async fn control(&self, request: Request<Streaming<Frame>>) -> Result<Response<Frames>, Status> {

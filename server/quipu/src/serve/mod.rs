@@ -1,11 +1,11 @@
 //! `quipu serve`: runs one node.
 
+mod console;
 mod huge_pages;
 mod own_certificates;
 mod rejoining;
 
 use std::process::ExitCode;
-use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
@@ -14,7 +14,6 @@ use quipu_admin::failure::code::{REFUSED, USAGE};
 use quipu_cli::doctor::SiteArguments;
 use quipu_cli::report;
 use quipu_cli::signals::Signals;
-use quipu_console::{Console, ConsoleConfig};
 use quipu_protocol::environment::Environment;
 use quipu_server::config::{AMPLE_MEMORY_BYTES, ConfigError, Draft};
 use quipu_server::telemetry::LogFilter;
@@ -162,16 +161,10 @@ async fn serve(
         quipu_storage::identity::read(&*outside.disk)?;
         own_certificates::make(own, config.advertised(), &environment)?;
     }
-    let console = (config.settings().console == 1).then(|| ConsoleConfig {
-        node: config.node(),
-        address: config.advertised().to_owned(),
-        certs: config.certs_directory().map(ToOwned::to_owned),
-        site,
-    });
+    let console = console::config(&config, site);
     let server = Server::start(config, outside).await?;
     if let Some(config) = console {
-        let console = Arc::new(Console::new(config, environment.clone()));
-        server.mount(Arc::new(move |request| Arc::clone(&console).answer(request)));
+        console::mount(config, &server, &environment);
     }
     // The node counts as started once it listens. It may still wait for a majority, and systemd must not treat that
     // wait as a failed start.

@@ -9,9 +9,10 @@ use quipu_formats::peer::peers_client::PeersClient;
 use quipu_formats::peer::peers_server::Peers;
 use quipu_formats::peer::{
     CompareReply, CompareRequest, ConfirmDownReply, ConfirmDownRequest, ConfirmStoreReply, ConfirmStoreRequest,
-    FetchChunkReply, FetchChunkRequest, FetchReply, FetchRequest, Frame, HandOverReply, HandOverRequest, HelloReply,
-    HelloRequest, JoinReply, JoinRequest, LocateReply, LocateRequest, ProposeReply, ProposeRequest, RelayMessage,
-    SecureChunksReply, SecureChunksRequest, StatusReply, StatusRequest, TransactReply, TransactRequest,
+    FetchChunkReply, FetchChunkRequest, FetchReply, FetchRequest, ForwardPageReply, ForwardPageRequest, Frame,
+    HandOverReply, HandOverRequest, HelloReply, HelloRequest, JoinReply, JoinRequest, LocateReply, LocateRequest,
+    ProposeReply, ProposeRequest, RelayMessage, SecureChunksReply, SecureChunksRequest, StatusReply, StatusRequest,
+    TransactReply, TransactRequest,
 };
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
@@ -145,4 +146,5 @@ relay! {
     fetch_chunk(FetchChunkRequest) -> FetchChunkReply, repeatable: Yes;
     secure_chunks(SecureChunksRequest) -> SecureChunksReply, repeatable: Yes;
     confirm_store(ConfirmStoreRequest) -> ConfirmStoreReply, repeatable: Yes;
+    forward_page(ForwardPageRequest) -> ForwardPageReply, repeatable: No;
 }

@@ -6,10 +6,10 @@ use futures_util::Stream;
 use quipu_formats::peer::peers_server::Peers;
 use quipu_formats::peer::{
     CompareReply, CompareRequest, ConfirmDownReply, ConfirmDownRequest, ConfirmStoreReply, ConfirmStoreRequest,
-    FetchChunkReply, FetchChunkRequest, FetchReply, FetchRequest, Frame, HandOverReply, HandOverRequest, HelloReply,
-    HelloRequest, Introduction, JoinReply, JoinRequest, LocateReply, LocateRequest, Piece, ProposeReply,
-    ProposeRequest, RelayMessage, SecureChunksReply, SecureChunksRequest, StatusReply, StatusRequest, TransactReply,
-    TransactRequest, frame,
+    FetchChunkReply, FetchChunkRequest, FetchReply, FetchRequest, ForwardPageReply, ForwardPageRequest, Frame,
+    HandOverReply, HandOverRequest, HelloReply, HelloRequest, Introduction, JoinReply, JoinRequest, LocateReply,
+    LocateRequest, Piece, ProposeReply, ProposeRequest, RelayMessage, SecureChunksReply, SecureChunksRequest,
+    StatusReply, StatusRequest, TransactReply, TransactRequest, frame,
 };
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
@@ -112,6 +112,10 @@ impl Peers for Echo {
     }
 
     async fn confirm_store(&self, _: Request<ConfirmStoreRequest>) -> Result<Response<ConfirmStoreReply>, Status> {
+        Err(Status::unimplemented("not asked"))
+    }
+
+    async fn forward_page(&self, _: Request<ForwardPageRequest>) -> Result<Response<ForwardPageReply>, Status> {
         Err(Status::unimplemented("not asked"))
     }
 

@@ -609,6 +609,51 @@ pub struct ConfirmStoreReply {
     pub refusal: ::core::option::Option<Refusal>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ForwardPageRequest {
+    #[prost(message, optional, tag = "1")]
+    pub from: ::core::option::Option<Introduction>,
+    #[prost(uint64, tag = "2")]
+    pub to: u64,
+    #[prost(message, optional, tag = "3")]
+    pub request: ::core::option::Option<HttpRequest>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ForwardPageReply {
+    /// Unset after a refusal.
+    #[prost(message, optional, tag = "1")]
+    pub response: ::core::option::Option<HttpResponse>,
+    #[prost(message, optional, tag = "2")]
+    pub refusal: ::core::option::Option<Refusal>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HttpRequest {
+    #[prost(string, tag = "1")]
+    pub method: ::prost::alloc::string::String,
+    /// The path and the query.
+    #[prost(string, tag = "2")]
+    pub target: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "3")]
+    pub headers: ::prost::alloc::vec::Vec<HttpHeader>,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub body: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HttpResponse {
+    #[prost(uint32, tag = "1")]
+    pub status: u32,
+    #[prost(message, repeated, tag = "2")]
+    pub headers: ::prost::alloc::vec::Vec<HttpHeader>,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub body: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HttpHeader {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub value: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SecureChunksRequest {
     #[prost(message, optional, tag = "1")]
     pub from: ::core::option::Option<Introduction>,
@@ -1503,6 +1548,20 @@ pub mod peers_client {
             }
             call(&mut self.0, request.into_request())
         }
+        /// Lets the receiver's console answer a browser's request, because it has the session of that
+        /// request. The caller has checked the request's host and origin. Must not be repeated.
+        pub fn forward_page(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ForwardPageRequest>,
+        ) -> grpc::Answer<'_, super::ForwardPageReply> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::ForwardPageRequest>,
+            ) -> grpc::Answer<'_, super::ForwardPageReply> {
+                client.unary("/quipu.peer.v1.Peers/ForwardPage", request)
+            }
+            call(&mut self.0, request.into_request())
+        }
         /// Small and urgent messages of all groups: votes, pre-votes, heartbeats and leadership
         /// transfers. Both streams begin with an Introduction in each direction. Requests then
         /// go one way and replies the other, in any order.
@@ -1640,6 +1699,14 @@ pub mod peers_server {
             request: tonic::Request<super::ConfirmStoreRequest>,
         ) -> impl Future<
             Output = Result<tonic::Response<super::ConfirmStoreReply>, tonic::Status>,
+        > + Send;
+        /// Lets the receiver's console answer a browser's request, because it has the session of that
+        /// request. The caller has checked the request's host and origin. Must not be repeated.
+        fn forward_page(
+            &self,
+            request: tonic::Request<super::ForwardPageRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ForwardPageReply>, tonic::Status>,
         > + Send;
         /// The responses of `control`.
         type ControlStream: grpc::Stream<Item = Result<super::Frame, tonic::Status>>
@@ -1822,6 +1889,13 @@ pub mod peers_server {
                         .unary(
                             service,
                             |service, request| Box::pin(service.confirm_store(request)),
+                        )
+                }
+                "/quipu.peer.v1.Peers/ForwardPage" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.forward_page(request)),
                         )
                 }
                 "/quipu.peer.v1.Peers/Control" => {
