@@ -43,9 +43,14 @@ async fn up_serves_metrics_and_health_of_every_node() {
     let mut up = Up::run(&scratch, &[]).await;
     let addresses: Vec<String> = (0..3).map(|i| format!("127.0.0.1:{}", scratch.ports().http(i))).collect();
     for address in &addresses {
-        for path in ["/healthz", "/readyz"] {
-            assert_eq!(http_get(address, path).await.expect("an answer"), (200, "ok\n".to_owned()), "{address}{path}");
-        }
+        let healthy = (200, "ok\n".to_owned());
+        assert_eq!(http_get(address, "/healthz").await.expect("an answer"), healthy, "{address}");
+        // `quipu up` waits until the nodes serve. A follower is ready only with the next heartbeat of the catalog.
+        eventually("the node is ready", async || match http_get(address, "/readyz").await {
+            Ok(answer) if answer == healthy => Ok(()),
+            other => Err(format!("{address}: {other:?}")),
+        })
+        .await;
     }
     let misled = Command::new(["status", "--timeout", "1", "--bootstrap", &addresses[0]]).run().await;
     misled.exits_with(4).complains_of("Its HTTP port (metrics, health) is another one");
