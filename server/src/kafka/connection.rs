@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use futures_util::future::{join, ready};
+use futures_util::future::{OptionFuture, join, ready};
 use quipu_kafka::{ApiKey, RequestHeader, decode_request};
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::transport::Incoming;
@@ -38,7 +38,7 @@ use super::{fetch, metadata, produce};
 use crate::security::{Accepted, KafkaListener, Traffic};
 use crate::services::read_buffers::SendQueue;
 use crate::services::windows::Window;
-use crate::services::{MAX_BATCH_BYTES, Services, Shared};
+use crate::services::{MAX_BATCH_BYTES, Sender, Services, Shared};
 
 /// Size limit of a request before the login, in bytes.
 const ANONYMOUS_BYTES: usize = 16 << 10;
@@ -164,13 +164,11 @@ impl Link {
         self.wait_for_window(|window| window.has_room(settings)).await;
     }
 
-    /// Waits until the node has memory for a request of `bytes`. The result counts for that memory until it is dropped.
-    async fn reserve(&self, bytes: usize) -> Window {
-        let windows = &self.shared().windows;
-        let _turn = windows.take_turn().await;
-        let mut reservation = Window::open(windows);
-        reservation.add(bytes);
-        reservation
+    /// Makes the window count for the user who has sent a request.
+    fn assign_window(&self, sender: &Sender) {
+        if !sender.caller.is_unchecked() && !self.window.borrow().has_user() {
+            self.window.send_modify(|window| window.assign(sender.caller.user()));
+        }
     }
 
     /// Writes the responses in the order of their requests. Returns the first reason to close the connection.
@@ -241,9 +239,15 @@ impl Requests<'_> {
         let peeked = link.ended.run_until_cancelled(link.with_idle_timeout(idle_limit, next)).await;
         let Some((key, length)) = peeked.flatten().transpose()?.flatten() else { return Ok(None) };
 
+        let is_large = key == ApiKey::Produce.code() && length > frames::LARGE_BYTES;
+        let has_user = link.window.borrow().has_user();
+        if is_large && !has_user {
+            // A client with a certificate may begin with this request.
+            link.assign_window(&login.sender(ApiKey::Produce).await?);
+        }
+        let reserving = is_large.then(|| link.window.borrow().reserve(length));
         let read_body = async {
-            let is_large = key == ApiKey::Produce.code() && length > frames::LARGE_BYTES;
-            let reservation = if is_large { Some(link.reserve(length).await) } else { None };
+            let reservation = OptionFuture::from(reserving).await;
             let time_limit = is_large.then(|| MIN_BODY_TIME + time_at_slowest_rate(length));
             let frame = link.with_idle_timeout(time_limit, self.frames.take(length)).await.flatten()?;
             Some((frame, reservation))
@@ -287,6 +291,7 @@ impl Requests<'_> {
         }
 
         let sender = self.login.sender(key).await?;
+        self.link.assign_window(&sender);
         let listener = Arc::clone(&self.listener);
         let call = Call::new(self.link.services.clone(), sender, header, self.from, listener, self.number).await?;
         if self.wait_for_quota(&call, key, body.len()).await.is_break() {

@@ -200,13 +200,15 @@ impl<E> Pipeline<E> {
     pub(super) fn new(permit: Permit, requests: Requests<E>) -> Self {
         let shared = permit.shared();
         let clock = Arc::clone(&shared.environment.clock);
+        let mut in_flight = Window::open(&shared.windows);
+        in_flight.assign(permit.caller().user());
         Self {
             requests: RequestState::Open(Admission::new(permit.caller().clone(), clock, requests)),
             queues: BTreeMap::new(),
             events: FuturesUnordered::new(),
             resumed: VecDeque::new(),
             answers: VecDeque::new(),
-            in_flight: Window::open(&shared.windows),
+            in_flight,
             stuck_check: None,
             worked: Duration::ZERO,
             pause: None,

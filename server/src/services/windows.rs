@@ -5,10 +5,15 @@
 //!
 //! The sum of all windows is limited as well. While it is at its limit, an Append stream keeps only one append in
 //! flight, and Kafka's connections take turns before they read a large request.
+//!
+//! The windows of one user have a *share* of half that limit, at which they wait in the same way. A user's last request
+//! may exceed the share. That excess does not count for the node, so that no single user can make the others wait.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
+use quipu_protocol::UserName;
 use quipu_raft::Gauge;
 use tokio::sync::{Mutex, MutexGuard, Notify};
 
@@ -17,43 +22,46 @@ use crate::config::Settings;
 
 /// Sums over all streams.
 pub(crate) struct Windows {
-    max_bytes: u64,
+    of_node: Budget,
+    /// The share of each user who has a window.
+    shares: parking_lot::Mutex<BTreeMap<UserName, Weak<Budget>>>,
+    streams: AtomicU64,
+    appends: AtomicU64,
+    bytes: AtomicU64,
+}
+
+/// A limited sum of bytes.
+struct Budget {
+    max_bytes: i64,
+    /// The node's sum may be negative for a moment, because a share and the node are changed one after the other.
+    bytes: AtomicI64,
     /// Held by the connection whose request is next. The others wait in the order of their arrival.
     turn: Mutex<()>,
     /// Notified when `bytes` falls below `max_bytes`.
     on_room: Notify,
-    streams: AtomicU64,
-    appends: AtomicU64,
-    bytes: AtomicU64,
 }
 
 /// The appends in flight on one stream. They also count in the node's [`Windows`], until they are removed or this is
 /// dropped.
 pub(crate) struct Window {
     all: Arc<Windows>,
+    /// `None` while the stream's user is unknown, and on a node without logins.
+    share: Option<Arc<Budget>>,
     pub(crate) appends: usize,
     pub(crate) bytes: usize,
 }
 
-impl Windows {
-    /// Creates the sums, with a limit of `max_bytes` for all appends together.
-    pub(crate) fn new(max_bytes: u64) -> Arc<Self> {
-        Arc::new(Self {
-            max_bytes,
-            turn: Mutex::default(),
-            on_room: Notify::new(),
-            streams: AtomicU64::new(0),
-            appends: AtomicU64::new(0),
-            bytes: AtomicU64::new(0),
-        })
+impl Budget {
+    fn new(max_bytes: i64) -> Self {
+        Self { max_bytes, bytes: AtomicI64::new(0), turn: Mutex::default(), on_room: Notify::new() }
     }
 
     fn is_full(&self) -> bool {
         self.bytes.load(Ordering::Relaxed) >= self.max_bytes
     }
 
-    /// Waits until the sum is below its limit. The caller adds its request to its window before it drops the result.
-    pub(crate) async fn take_turn(&self) -> MutexGuard<'_, ()> {
+    /// Waits until the sum is below its limit. The caller adds its request before it drops the result.
+    async fn take_turn(&self) -> MutexGuard<'_, ()> {
         let turn = self.turn.lock().await;
         while self.is_full() {
             self.on_room.notified().await;
@@ -61,12 +69,38 @@ impl Windows {
         turn
     }
 
-    fn release(&self, appends: usize, bytes: usize) {
-        self.appends.fetch_sub(appends as u64, Ordering::Relaxed);
-        let before = self.bytes.fetch_sub(bytes as u64, Ordering::Relaxed);
-        if before >= self.max_bytes {
+    /// Adds `change` to the sum. Returns the part of the change that lies below the limit.
+    fn add(&self, change: i64) -> i64 {
+        let before = self.bytes.fetch_add(change, Ordering::Relaxed);
+        let after = before + change;
+        if before >= self.max_bytes && after < self.max_bytes {
             self.on_room.notify_one();
         }
+        after.min(self.max_bytes) - before.min(self.max_bytes)
+    }
+}
+
+impl Windows {
+    /// Creates the sums, with a limit of `max_bytes` for all appends together.
+    pub(crate) fn new(max_bytes: u64) -> Arc<Self> {
+        Arc::new(Self {
+            of_node: Budget::new(signed(max_bytes)),
+            shares: parking_lot::Mutex::default(),
+            streams: AtomicU64::new(0),
+            appends: AtomicU64::new(0),
+            bytes: AtomicU64::new(0),
+        })
+    }
+
+    fn share_of(&self, user: &UserName) -> Arc<Budget> {
+        let mut shares = self.shares.lock();
+        if let Some(share) = shares.get(user).and_then(Weak::upgrade) {
+            return share;
+        }
+        shares.retain(|_, share| share.strong_count() > 0);
+        let share = Arc::new(Budget::new(self.of_node.max_bytes / 2));
+        shares.insert(user.clone(), Arc::downgrade(&share));
+        share
     }
 
     /// Returns the sums, and the limits for this number of streams.
@@ -90,15 +124,47 @@ impl Window {
     /// Opens the window of another stream, which is empty.
     pub(crate) fn open(all: &Arc<Windows>) -> Self {
         all.streams.fetch_add(1, Ordering::Relaxed);
-        Self { all: Arc::clone(all), appends: 0, bytes: 0 }
+        Self { all: Arc::clone(all), share: None, appends: 0, bytes: 0 }
     }
 
-    /// Returns true while the stream is below both of its limits, and below that of the node unless it is empty. So a
-    /// stream without room always has an answer to wait for.
+    /// Returns true once the window counts for the share of a user.
+    pub(crate) const fn has_user(&self) -> bool {
+        self.share.is_some()
+    }
+
+    /// Makes the window count for the share of `user`, unless that is `None`.
+    pub(crate) fn assign(&mut self, user: Option<&UserName>) {
+        let Some(user) = user else { return };
+        self.charge(-signed(self.bytes));
+        self.share = Some(self.all.share_of(user));
+        self.charge(signed(self.bytes));
+    }
+
+    /// Waits until the user and the node have memory for a request of `bytes`. The result counts for that memory until
+    /// it is dropped.
+    pub(crate) fn reserve(&self, bytes: usize) -> impl Future<Output = Self> + use<> {
+        let all = Arc::clone(&self.all);
+        let share = self.share.clone();
+        async move {
+            let _turn_of_user = match &share {
+                Some(share) => Some(share.take_turn().await),
+                None => None,
+            };
+            let _turn_of_node = all.of_node.take_turn().await;
+            let mut reservation = Self::open(&all);
+            reservation.share.clone_from(&share);
+            reservation.add(bytes);
+            reservation
+        }
+    }
+
+    /// Returns true while the stream is below both of its limits, and below those of its user and of the node unless it
+    /// is empty. So a stream without room always has an answer to wait for.
     pub(crate) fn has_room(&self, settings: &Settings) -> bool {
         let is_below_own_limits = (self.appends as u64) < settings.append_stream_appends
             && (self.bytes as u64) < settings.append_stream_bytes;
-        is_below_own_limits && (self.is_empty() || !self.all.is_full())
+        let is_sum_full = self.all.of_node.is_full() || self.share.as_deref().is_some_and(Budget::is_full);
+        is_below_own_limits && (self.is_empty() || !is_sum_full)
     }
 
     /// Returns true if no request is in flight.
@@ -112,21 +178,38 @@ impl Window {
         self.bytes += bytes;
         self.all.appends.fetch_add(1, Ordering::Relaxed);
         self.all.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.charge(signed(bytes));
     }
 
     /// Removes an answered append of this size.
     pub(crate) fn remove(&mut self, bytes: usize) {
         self.appends -= 1;
         self.bytes -= bytes;
-        self.all.release(1, bytes);
+        self.release(1, bytes);
+    }
+
+    fn release(&self, appends: usize, bytes: usize) {
+        self.all.appends.fetch_sub(appends as u64, Ordering::Relaxed);
+        self.all.bytes.fetch_sub(bytes as u64, Ordering::Relaxed);
+        self.charge(-signed(bytes));
+    }
+
+    /// Adds `change` to the user's share, and its part within that share to the node's sum.
+    fn charge(&self, change: i64) {
+        let within_share = self.share.as_ref().map_or(change, |share| share.add(change));
+        self.all.of_node.add(within_share);
     }
 }
 
 impl Drop for Window {
     fn drop(&mut self) {
         self.all.streams.fetch_sub(1, Ordering::Relaxed);
-        self.all.release(self.appends, self.bytes);
+        self.release(self.appends, self.bytes);
     }
+}
+
+fn signed(bytes: impl TryInto<i64>) -> i64 {
+    bytes.try_into().unwrap_or(i64::MAX)
 }
 
 #[cfg(test)]
@@ -146,10 +229,42 @@ mod tests {
         second.add(1);
         assert!(!second.has_room(&settings));
 
-        let mut turn = Box::pin(all.take_turn());
-        assert!((&mut turn).now_or_never().is_none());
+        let mut reserving = Box::pin(second.reserve(1));
+        assert!((&mut reserving).now_or_never().is_none());
         drop(first);
-        assert!(turn.now_or_never().is_some() && second.has_room(&settings));
+        assert!(reserving.now_or_never().is_some() && second.has_room(&settings));
+    }
+
+    fn window_of(all: &Arc<Windows>, user: &str) -> Window {
+        let mut window = Window::open(all);
+        window.assign(Some(&user.parse().expect("a name")));
+        window
+    }
+
+    #[test]
+    fn one_user_makes_only_its_own_requests_wait() {
+        let all = Windows::new(1_000);
+        let stalled = window_of(&all, "ann").reserve(5_000).now_or_never().expect("the first request has room");
+        let mut next = Box::pin(window_of(&all, "ann").reserve(1));
+        assert!((&mut next).now_or_never().is_none());
+
+        let of_other = window_of(&all, "bob").reserve(499).now_or_never().expect("the other half is free");
+        assert!(of_other.has_room(&Settings::default()));
+        drop(stalled);
+        assert!(next.now_or_never().is_some());
+    }
+
+    #[test]
+    fn shares_together_stay_within_the_limit_of_the_node() {
+        let all = Windows::new(1_000);
+        let mut early = Window::open(&all);
+        early.add(700);
+        early.assign(Some(&"ann".parse().expect("a name")));
+        let second = window_of(&all, "bob").reserve(500).now_or_never().expect("has room");
+        assert!(window_of(&all, "cy").reserve(1).now_or_never().is_none());
+
+        drop((early, second));
+        assert_eq!(all.of_node.bytes.load(Ordering::Relaxed), 0);
     }
 
     #[test]

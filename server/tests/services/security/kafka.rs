@@ -6,13 +6,15 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use quipu_kafka::*;
 use quipu_protocol::access::{Action, Quota, Secret, sha256};
+use quipu_protocol::environment::Clock as _;
+use quipu_raft::Gauge;
 use quipu_sdk::Quotas;
 use ring::{hmac, pbkdf2};
 
 use super::audit::record;
 use super::cluster::Cluster;
 use super::identity::Identity;
-use super::{MINUTE, parsed, permission};
+use super::{MINUTE, eventually, parsed, permission};
 use crate::batches::{batch, batch_of};
 use crate::kafka::client::{Kafka, fetching};
 
@@ -164,4 +166,23 @@ async fn quota_delays_a_producer_and_refuses_no_batch() {
     let began = cluster.environment.clock.monotonic();
     assert_eq!([ann.produce(0, batch_of(3_500)).await, ann.produce(0, batch(&["a"])).await], [Ok(0), Ok(1)]);
     assert!(cluster.environment.clock.monotonic() - began >= Duration::from_secs(2));
+}
+
+#[tokio::test]
+async fn stalled_requests_of_one_user_delay_no_other_one_and_end() {
+    const BUFFER_BYTES: u32 = 1 << 20;
+    let cluster = Cluster::start_with(&[1], &[("server.append_buffer_bytes", BUFFER_BYTES.into())]).await;
+    let mut admin = connect(&cluster.admin).await;
+    assert_eq!(admin.create(1, &[]).await, ErrorCode::NONE);
+
+    let mut stalled = connect(&cluster.user("ann", &[]).await).await;
+    stalled.write(&(2 * BUFFER_BYTES).to_be_bytes()).await;
+    stalled.write(&ApiKey::Produce.code().to_be_bytes()).await;
+    let is_reserved = |gauge: &Gauge| gauge.name == "append-stream-bytes" && gauge.value >= u64::from(BUFFER_BYTES);
+    eventually(async || cluster.servers[0].footprint().iter().any(is_reserved).then_some(())).await;
+
+    let before = cluster.clock.monotonic();
+    assert_eq!(admin.produce(0, batch(&[&"x".repeat(100_000)])).await, Ok(0));
+    assert!(cluster.clock.monotonic() < before + Duration::from_secs(20), "it has waited for the stalled request");
+    assert_eq!(cluster.hurry(stalled.frame()).await, None);
 }

@@ -51,10 +51,14 @@ const LIMITS: [(&str, Share); 16] = [
     ("reader-logs committed-offsets", Share::Of(Quota::GroupLogs)),
     ("writer-sessions", Share::Of(Quota::WriterSessions)),
     ("transactional-ids", Share::Of(Quota::TransactionalIds)),
-    ("audit-records http-connections listed-resync-sessions permissions-of-a-user consumer-bytes", Share::Fixed),
+    (
+        "audit-records http-connections listed-resync-sessions permissions-of-a-user consumer-bytes \
+         append-stream-bytes",
+        Share::Fixed,
+    ),
     ("producers cursors holds", Share::Half),
     ("uploads members-of-a-group waiting-commands entries-in-flight", Share::Local),
-    ("append-queue-batches append-queue-bytes append-stream-appends append-stream-bytes", Share::Local),
+    ("append-queue-batches append-queue-bytes append-stream-appends", Share::Local),
     (
         "staged-bytes tail-cache-bytes sorting-bytes waiting-client-reads read-ahead-readers read-buffer-bytes \
          wake-ups-by-request connections-before-login read-ahead-partitions transaction-steps frame-cache-bytes \
