@@ -286,7 +286,8 @@ impl Access {
         decision.map_err(|error| malformed(&address, &error))
     }
 
-    /// Makes the nodes refuse all certificates with `key`, and close their connections. Cannot be undone.
+    /// Makes the nodes refuse all certificates with `key`, and close their connections. Cannot be undone. A key that
+    /// several nodes are using is refused.
     pub async fn revoke_key(&self, key: KeyId) -> Result<bool, AccessError> {
         let request = v1::RevokeKeyRequest { request_id: self.cluster.request_id(), key_id: key.to_bytes() };
         self.change(request, |mut client, request| async move { client.revoke_key(request).await }).await

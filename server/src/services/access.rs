@@ -91,7 +91,27 @@ pub(super) async fn revoke(
 
 pub(super) async fn revoke_key(permit: &Permit, request: v1::RevokeKeyRequest) -> Result<v1::AccessChanged, v1::Error> {
     let v1::RevokeKeyRequest { request_id, key_id } = request;
+    check_not_shared_by_nodes(permit, &key_id).await?;
     change(permit, request_id, String::new(), Change::RevokeKey(key_id)).await
+}
+
+/// Fails if several nodes report that they use this key. Its revocation would stop them all at once.
+async fn check_not_shared_by_nodes(permit: &Permit, key_id: &Bytes) -> Result<(), v1::Error> {
+    // The reports may take a while, and a revocation is urgent. Nodes that have their own certificates share no key.
+    if !permit.caller().security()?.connections.is_for_any_node() {
+        return Ok(());
+    }
+    let status = permit.node().reports().cluster_status().await;
+    let uses_key = |node: &&v1::NodeStatus| node.security.as_ref().is_some_and(|security| security.key_id == key_id);
+    let users: Vec<String> = status.nodes.iter().filter(uses_key).map(|node| node.id.to_string()).collect();
+    if users.len() < 2 {
+        return Ok(());
+    }
+    let problem = format!(
+        "the nodes {} use this key, and would all stop. First give them a certificate with a new key",
+        users.join(", ")
+    );
+    Err(v1::Error::invalid_argument("key_id", problem))
 }
 
 pub(super) async fn create_join_token(

@@ -19,6 +19,7 @@ use crate::report;
 /// cannot be undone. The holder can get a new certificate, which has a new key.
 ///
 /// To replace a key that is in use, copy tls.crt, renew the certificate, and then revoke the copy.
+/// A key that several nodes are using is refused.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use quipu_protocol::access::{Certificate, Limit, Quota};
+use quipu_protocol::access::{Certificate, Limit, Quota, Subject};
 use quipu_protocol::environment::{Clock, PeerIdentity, Tls};
 use quipu_protocol::{Timestamp, UserName, point, v1};
 use quipu_sdk::system::tls::{SystemTls, TlsError};
@@ -352,6 +352,11 @@ impl Connections {
         }
         let is_revoked = self.rules().revoked_keys().contains_key(&own.certificate.key);
         is_revoked.then_some("the node's key is revoked: issue a new certificate with `quipu certs node`")
+    }
+
+    /// Returns true if the node's certificate is one that all nodes may share.
+    pub(crate) fn is_for_any_node(&self) -> bool {
+        self.tls.own().is_some_and(|own| own.certificate.subject == Subject::AnyNode)
     }
 
     /// State of the node's TLS.

@@ -87,7 +87,19 @@ impl Cluster {
         peers: &[u64],
         settings: &[(&str, u64)],
     ) -> Result<(), StartError> {
-        let Pem { authorities, own } = issue(&self.authority, subject, DAY);
+        let pem = issue(&self.authority, subject, DAY);
+        self.add_with(node, pem, peers, settings).await
+    }
+
+    /// Starts `node` with the certificate in `pem`, and with the CA's key.
+    pub(super) async fn add_with(
+        &mut self,
+        node: u64,
+        pem: Pem,
+        peers: &[u64],
+        settings: &[(&str, u64)],
+    ) -> Result<(), StartError> {
+        let Pem { authorities, own } = pem;
         let ((certificate, key), directory) = (own.expect("a certificate"), tempfile::tempdir().expect("a directory"));
         for (file, text) in [
             (AUTHORITIES_FILE, authorities),

@@ -1,11 +1,12 @@
 //! Access without a login: probes, the address for metrics, and `security.allow_plaintext`.
 
 use quipu_protocol::LogName;
-use quipu_protocol::access::Action;
+use quipu_protocol::access::{Action, Subject};
 use quipu_sdk::{LogConfig, ProducerConfig};
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, issue};
 use super::descriptors::{Outcome, calls};
+use super::identity::Identity;
 use super::{MINUTE, parsed};
 use crate::node::{LOG, within};
 
@@ -125,11 +126,31 @@ async fn nodes_that_share_one_certificate_form_a_cluster() {
     let mut cluster = Cluster::without_nodes();
     let nodes = [1, 2, 3];
     for node in nodes {
-        cluster.add(node, &quipu_protocol::access::Subject::AnyNode, &nodes, &[]).await.expect("the node starts");
+        cluster.add(node, &Subject::AnyNode, &nodes, &[]).await.expect("the node starts");
     }
     for server in &cluster.servers {
         within(server.ready()).await.expect("the node takes part");
     }
     cluster.create_log(LOG).await;
     cluster.user("ann", &[]).await;
+}
+
+#[tokio::test]
+async fn key_that_all_nodes_use_is_not_revoked() {
+    let mut cluster = Cluster::without_nodes();
+    let nodes = [1, 2, 3];
+    let shared = issue(&cluster.authority, &Subject::AnyNode, 60 * MINUTE);
+    let key = Identity::new(&cluster.environment, Some(shared.clone())).key();
+    for node in nodes {
+        cluster.add_with(node, shared.clone(), &nodes, &[]).await.expect("the node starts");
+    }
+    for server in &cluster.servers {
+        within(server.ready()).await.expect("the node takes part");
+    }
+    let ann = cluster.user("ann", &[]).await;
+
+    let refusal = cluster.access().revoke_key(key).await.expect_err("would stop all nodes").to_string();
+    assert!(refusal.contains("use this key, and would all stop"), "{refusal}");
+    assert!(cluster.access().revoked_keys().await.expect("are listed").is_empty());
+    assert!(cluster.access().revoke_key(ann.key()).await.expect("another key is revoked"));
 }
