@@ -84,16 +84,16 @@ pub struct PlacementPolicy {
     pub balance_after_ms: Option<u64>,
     /// Bytes per second that each node copies to new replicas, from 100,000. Default: 0.
     pub copy_rate: Option<u64>,
-    /// Limit of the copy rate, in bytes per second, while clients append to logs on the sending or the receiving node.
-    /// Default: 16,000,000.
-    pub busy_copy_rate: Option<u64>,
+    /// Limit of the copy rate while clients append to logs on the sending or the receiving node, in bytes per second
+    /// for each core of the sending node. Default: 4,000,000.
+    pub busy_copy_rate_per_core: Option<u64>,
 }
 
 setters!(PlacementPolicy {
     restore_after_ms: impl Into<Option<u64>>,
     balance_after_ms: impl Into<Option<u64>>,
     copy_rate: impl Into<Option<u64>>,
-    busy_copy_rate: impl Into<Option<u64>>,
+    busy_copy_rate_per_core: impl Into<Option<u64>>,
 });
 
 impl PlacementPolicy {
@@ -111,8 +111,8 @@ impl PlacementPolicy {
     }
 
     pub(crate) const fn on_wire(self) -> v1::PlacementPolicy {
-        let Self { restore_after_ms, balance_after_ms, copy_rate, busy_copy_rate } = self;
-        v1::PlacementPolicy { restore_after_ms, balance_after_ms, copy_rate, busy_copy_rate }
+        let Self { restore_after_ms, balance_after_ms, copy_rate, busy_copy_rate_per_core } = self;
+        v1::PlacementPolicy { restore_after_ms, balance_after_ms, copy_rate, busy_copy_rate_per_core }
     }
 }
 

@@ -13,7 +13,7 @@ pub const DEFAULT: PlacementPolicy = PlacementPolicy {
     restore_after_ms: Some(30 * 60_000),
     balance_after_ms: Some(5 * 60_000),
     copy_rate: Some(0),
-    busy_copy_rate: Some(16_000_000),
+    busy_copy_rate_per_core: Some(4_000_000),
 };
 
 /// Checks the values that are set in `policy`. The value 0 switches a rule off, and is always valid.
@@ -25,7 +25,7 @@ pub fn check(policy: PlacementPolicy) -> Result<(), BadSetting> {
         ("restore_after_ms", policy.restore_after_ms, MIN_DELAY_MS),
         ("balance_after_ms", policy.balance_after_ms, MIN_DELAY_MS),
         ("copy_rate", policy.copy_rate, MIN_RATE),
-        ("busy_copy_rate", policy.busy_copy_rate, MIN_RATE),
+        ("busy_copy_rate_per_core", policy.busy_copy_rate_per_core, MIN_RATE),
     ] {
         if let Some(value) = value
             && (1..minimum).contains(&value)

@@ -96,7 +96,7 @@ structs! {
     NodePlacement from NodePlacement {
         id, address, is_reachable, replicas, is_catalog_voter, zone, leaders, is_dead, bytes
     } and phase();
-    PlacementPolicy from PlacementPolicy { restore_after_ms, balance_after_ms, copy_rate, busy_copy_rate };
+    PlacementPolicy from PlacementPolicy { restore_after_ms, balance_after_ms, copy_rate, busy_copy_rate_per_core };
     RebalancePlan from RebalancePlan { steps, nodes, is_running, obstacle, pending };
     RebalanceStep from RebalanceStep { log, from, to, bytes } and goal();
     RefusedTopic from RefusedTopic { topic, reason };

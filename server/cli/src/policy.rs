@@ -31,21 +31,22 @@ pub(crate) struct PolicyArguments {
     /// Bytes per second that each node copies to new replicas, from 100kB. A new cluster has no limit.
     #[arg(long, value_name = "BYTES", value_parser = parse_rate)]
     copy_rate: Option<u64>,
-    /// The same while clients append to logs of the sender or of the receiver. A new cluster has 16MB.
+    /// Bytes per second for each core of the sender, while clients append to logs of the sender or of
+    /// the receiver. A new cluster has 4MB.
     #[arg(long, value_name = "BYTES", value_parser = parse_rate)]
-    busy_copy_rate: Option<u64>,
+    busy_copy_rate_per_core: Option<u64>,
     /// Print one line of JSON, with 0 for off.
     #[arg(long)]
     json: bool,
 }
 
 pub(crate) async fn run(arguments: &PolicyArguments, client: &Client) -> Result<(), Failure> {
-    let PolicyArguments { restore_after, balance_after, copy_rate, busy_copy_rate, json } = *arguments;
+    let PolicyArguments { restore_after, balance_after, copy_rate, busy_copy_rate_per_core, json } = *arguments;
     let change = PlacementPolicy::default()
         .restore_after_ms(restore_after)
         .balance_after_ms(balance_after)
         .copy_rate(copy_rate)
-        .busy_copy_rate(busy_copy_rate);
+        .busy_copy_rate_per_core(busy_copy_rate_per_core);
     if change != PlacementPolicy::default() {
         client.placement().change_policy(change).await?;
     }
@@ -55,7 +56,7 @@ pub(crate) async fn run(arguments: &PolicyArguments, client: &Client) -> Result<
             "restore_after_ms": policy.restore_after_ms.unwrap_or(0),
             "balance_after_ms": policy.balance_after_ms.unwrap_or(0),
             "copy_rate": policy.copy_rate.unwrap_or(0),
-            "busy_copy_rate": policy.busy_copy_rate.unwrap_or(0),
+            "busy_copy_rate_per_core": policy.busy_copy_rate_per_core.unwrap_or(0),
         }))?);
     }
     let delay = |ms| (ms > 0).then(|| humantime::format_duration(Duration::from_millis(ms)).to_string());
@@ -65,7 +66,7 @@ pub(crate) async fn run(arguments: &PolicyArguments, client: &Client) -> Result<
         ("restore-after", delay(policy.restore_after_ms.unwrap_or(0))),
         ("balance-after", delay(policy.balance_after_ms.unwrap_or(0))),
         ("copy-rate", rate(policy.copy_rate.unwrap_or(0))),
-        ("busy-copy-rate", rate(policy.busy_copy_rate.unwrap_or(0))),
+        ("busy-copy-rate-per-core", rate(policy.busy_copy_rate_per_core.unwrap_or(0))),
     ] {
         table.row([&rule, &value.as_deref().unwrap_or(OFF)]);
     }

@@ -20,6 +20,8 @@ pub struct NodeConfig {
     pub node: NodeId,
     /// Address at which peers and clients reach the node, `host:port`.
     pub address: String,
+    /// Number of cores that the node may use. Its rate of copies beside appends follows it.
+    pub cores: u64,
     /// Options for finding and reaching the cluster.
     pub bootstrap: BootstrapOptions,
     /// Timing and limits of Raft groups.
@@ -137,6 +139,9 @@ pub struct ProcessInfo {
 }
 
 impl NodeConfig {
+    /// Default of [`cores`](Self::cores).
+    pub const DEFAULT_CORES: u64 = 4;
+
     /// Default time without requests after which a log sleeps.
     pub const SLEEP_AFTER: Duration = Duration::from_secs(30);
     /// Default number of logs that are woken at a time for resyncs and retention.
@@ -163,6 +168,7 @@ impl NodeConfig {
         Self {
             node,
             address: address.into(),
+            cores: Self::DEFAULT_CORES,
             bootstrap: BootstrapOptions {
                 peers: BTreeMap::new(),
                 join: None,

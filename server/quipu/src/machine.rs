@@ -12,7 +12,9 @@ const NO_LIMIT: u64 = 1 << 60;
 pub(crate) fn limits(data_directory: Option<&Path>) -> Machine {
     let memberships = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let memory_bytes = memory_limit(Path::new("/sys/fs/cgroup"), &memberships);
-    Machine { memory_bytes, volume_bytes: data_directory.and_then(volume_bytes) }
+    // This takes the CPU limit of the cgroup into account. The runtime has as many worker threads.
+    let cores = std::thread::available_parallelism().ok().map(|cores| cores.get() as u64);
+    Machine { cores, memory_bytes, volume_bytes: data_directory.and_then(volume_bytes) }
 }
 
 /// Returns the lowest memory limit of the process's cgroups and of their ancestors. `memberships` is the content of

@@ -1,4 +1,4 @@
-//! Fits the defaults of a node to its memory and to its volume. A value that an operator has set stays as it is.
+//! Fits the defaults of a node to its memory, its volume and its cores. A value that an operator has set stays as it is.
 //!
 //! The defaults of the budgets suit [`AMPLE_MEMORY_BYTES`]. With less, [`BASE_BYTES`] are set aside for everything that
 //! has no budget, and all budgets shrink in proportion to the rest:
@@ -11,7 +11,7 @@ use super::ConfigError;
 use super::draft::Draft;
 use super::machine::Machine;
 use super::origin::Origin;
-use super::settings::{GIB, KIB, MIB, Setting, Settings};
+use super::settings::{GIB, KIB, MAX_CORES, MIB, Setting, Settings};
 
 /// Memory from which a node uses the full defaults, in bytes.
 pub const AMPLE_MEMORY_BYTES: u64 = 2 * GIB;
@@ -25,6 +25,8 @@ const MIN_MEMORY_BYTES: u64 = 192 * MIB;
 /// A journal file, and the free space that a node reserves, are at most the volume divided by this.
 const VOLUME_SHARE: u64 = 32;
 
+const CORES: &str = "server.cores";
+const BACKGROUND_READS: &str = "server.background_read_bytes_per_second";
 const MEMORY: &str = "server.memory_bytes";
 const SEGMENT: &str = "journal.segment_bytes";
 const LOW_SPACE: &str = "storage.low_space_bytes";
@@ -53,7 +55,7 @@ impl Draft {
         self
     }
 
-    /// Lowers the defaults that do not fit.
+    /// Changes the defaults that do not fit.
     pub(super) fn fitted(mut self) -> Result<Self, ConfigError> {
         self = self.on_layer(Origin::Fitted);
         if let Some(limit) = self.machine.memory_bytes.filter(|_| self.settings.memory_bytes == 0) {
@@ -74,15 +76,30 @@ impl Draft {
             let share = (volume / VOLUME_SHARE).max(MIB);
             self = self.lower(SEGMENT, share)?.lower(LOW_SPACE, share)?;
         }
-        Ok(self.on_layer(Origin::Flag))
+        Ok(self.fitted_to_cores()?.on_layer(Origin::Flag))
+    }
+
+    /// Scales the rate of background reads, which take CPU time from appends.
+    fn fitted_to_cores(mut self) -> Result<Self, ConfigError> {
+        if let Some(cores) = self.machine.cores {
+            self = self.replace_default(CORES, cores.min(MAX_CORES))?;
+        }
+        let rate = row(BACKGROUND_READS).default / row(CORES).default * self.settings.cores;
+        self.replace_default(BACKGROUND_READS, rate)
+    }
+
+    /// Changes the setting `key` to `value`, unless an operator has set it.
+    fn replace_default(self, key: &str, value: u64) -> Result<Self, ConfigError> {
+        let is_default = matches!(self.origin(key), Origin::Default | Origin::Fitted);
+        if is_default && value != value_of(key, &self.settings) { self.set(key, value) } else { Ok(self) }
     }
 
     /// Lowers the setting `key` to `limit`, unless an operator has set it. A limit above 1 Mi is rounded down to a
     /// multiple of that.
     fn lower(self, key: &str, limit: u64) -> Result<Self, ConfigError> {
         let limit = if limit > MIB { limit - limit % MIB } else { limit };
-        let is_default = matches!(self.origin(key), Origin::Default | Origin::Fitted);
-        if is_default && limit < value_of(key, &self.settings) { self.set(key, limit) } else { Ok(self) }
+        let lowered = limit.min(value_of(key, &self.settings));
+        self.replace_default(key, lowered)
     }
 }
 
@@ -104,7 +121,7 @@ mod tests {
     }
 
     const fn with_memory(bytes: u64) -> Machine {
-        Machine { memory_bytes: Some(bytes), volume_bytes: None }
+        Machine { cores: None, memory_bytes: Some(bytes), volume_bytes: None }
     }
 
     #[test]
@@ -120,7 +137,7 @@ mod tests {
 
     #[test]
     fn large_machine_keeps_the_defaults() {
-        let machine = Machine { memory_bytes: Some(2 * GIB), volume_bytes: Some(8 * GIB) };
+        let machine = Machine { cores: None, memory_bytes: Some(2 * GIB), volume_bytes: Some(8 * GIB) };
         assert_eq!(settings(machine, ""), Ok(Settings { memory_bytes: 2 * GIB, ..Settings::default() }));
     }
 
@@ -134,8 +151,20 @@ mod tests {
 
     #[test]
     fn files_follow_a_small_volume() {
-        let fitted = settings(Machine { memory_bytes: None, volume_bytes: Some(500_000_000) }, "").expect("is valid");
+        let fitted = settings(Machine { cores: None, memory_bytes: None, volume_bytes: Some(500_000_000) }, "")
+            .expect("is valid");
         assert_eq!((fitted.segment_bytes, fitted.low_space_bytes), (14 * MIB, 14 * MIB));
+    }
+
+    #[test]
+    fn background_reads_follow_the_cores() {
+        let rate = |cores, file| {
+            let fitted = settings(Machine { cores: Some(cores), ..Machine::default() }, file).expect("is valid");
+            fitted.background_read_bytes_per_second / MIB
+        };
+        assert_eq!([rate(1, ""), rate(32, "")], [8, 256]);
+        assert_eq!(rate(32, "server.cores = 2"), 16);
+        assert_eq!(rate(32, "server.background_read_bytes_per_second = '5MiB'"), 5);
     }
 
     #[test]

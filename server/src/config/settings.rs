@@ -74,6 +74,9 @@ pub struct Setting {
 pub(super) const KIB: u64 = 1 << 10;
 pub(super) const MIB: u64 = 1 << 20;
 pub(super) const GIB: u64 = 1 << 30;
+
+/// Upper bound of `server.cores`.
+pub(super) const MAX_CORES: u64 = 4_096;
 const DAY_MS: u64 = 86_400_000;
 
 const GROUP: GroupOptions = GroupOptions::DEFAULT;
@@ -194,12 +197,14 @@ settings! {
             "Amount of data per second that key compaction, uploads and backups read while the node replicates appends. A log that grows gets four times its growth in addition. An idle node has no limit.";
         memory_bytes = "server.memory_bytes", Bytes, 0, 0 => 1024 * 1024 * GIB,
             "Memory of the node, at least 192 MiB. Below 2 GiB, the defaults of all caches and buffers shrink to fit. With 0, `quipu serve` takes the limit of its cgroup, if there is one.";
+        cores = "server.cores", Count, NodeConfig::DEFAULT_CORES, 1 => MAX_CORES,
+            "Number of cores that the node may use. The rates of background reads and of copies beside appends follow it. By default, `quipu serve` takes the cores of the machine, or the CPU limit of its cgroup.";
         append_buffer_bytes = "server.append_buffer_bytes", Bytes, 256 * MIB, MIB => 1024 * GIB,
-            "Memory for the unanswered appends of all clients. While it is used up, the node reads no further appends.";
+            "Memory for the unanswered appends of all clients. While it is used up, the node reads no further appends. One user gets at most half of it.";
         max_connections = "server.max_connections", Count, 4_096, 8 => 1_000_000,
             "Maximum number of open connections. Further ones are closed at once.";
         background_read_bytes_per_second = "server.background_read_bytes_per_second", Bytes, 32 * MIB, MIB => 1024 * GIB,
-            "Amount of data per second that the node sends to all resync sessions and downloads of checkpoints together, while it replicates appends. Each batch counts as 1 KiB more than its size. An idle node has no limit.";
+            "Amount of data per second that the node sends to all resync sessions and downloads of checkpoints together, while it replicates appends. Each batch counts as 1 KiB more than its size. An idle node has no limit. The default is 8 MiB for each of server.cores.";
         read_buffer_bytes = "server.read_buffer_bytes", Bytes, 256 * MIB, MIB => 1024 * GIB,
             "Memory for the unsent answers to all readers. While more than half is used, readers that have received nothing for 1 s may keep a quarter: the connections of further ones are closed.";
         metrics_logs = "server.metrics_logs", Count, 100, 0 => 10_000,

@@ -15,6 +15,7 @@ pub(super) fn node_config(config: &ServerConfig) -> NodeConfig {
     // The upper bounds of these settings are far below `u32::MAX`.
     let count = |setting: u64| usize::try_from(setting).unwrap_or(usize::MAX);
     NodeConfig {
+        cores: settings.cores,
         bootstrap: BootstrapOptions {
             peers: config.peers().clone(),
             join: config.join().map(ToOwned::to_owned),

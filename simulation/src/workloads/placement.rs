@@ -59,7 +59,7 @@ async fn change(context: &Context) -> Option<bool> {
                 .restore_after_ms(either(1_000))
                 .balance_after_ms(either(1_000))
                 .copy_rate(either(500_000))
-                .busy_copy_rate(either(100_000));
+                .busy_copy_rate_per_core(either(100_000));
             placement.change_policy(policy).await.ok()
         }
     }
@@ -67,7 +67,7 @@ async fn change(context: &Context) -> Option<bool> {
 
 /// Removes the limits on copies.
 pub(crate) async fn lift_rates(context: &Context) -> Option<()> {
-    let policy = PlacementPolicy::default().copy_rate(0).busy_copy_rate(0);
+    let policy = PlacementPolicy::default().copy_rate(0).busy_copy_rate_per_core(0);
     context.client.placement().change_policy(policy).await.ok().map(drop)
 }
 
@@ -75,8 +75,11 @@ pub(crate) async fn lift_rates(context: &Context) -> Option<()> {
 pub(crate) async fn settle(context: &Context) -> Option<()> {
     let placement = context.client.placement();
     let off = Some(0);
-    let policy =
-        PlacementPolicy::default().restore_after_ms(off).balance_after_ms(off).copy_rate(off).busy_copy_rate(off);
+    let policy = PlacementPolicy::default()
+        .restore_after_ms(off)
+        .balance_after_ms(off)
+        .copy_rate(off)
+        .busy_copy_rate_per_core(off);
     let description = placement.describe(None).await.ok()?;
     if description.policy != policy {
         placement.change_policy(policy).await.ok()?;

@@ -1,5 +1,6 @@
 # shellcheck shell=bash
 # Nodes work on file systems of 500 MB. Once these are full, the Service still leads to them, and a deletion heals them.
+# Their Pods are also limited to one core.
 
 appends() { echo tea | quipu append "$1" --timeout 5s; }
 
@@ -9,8 +10,10 @@ main() {
     volume "small-$number" small | kubectl create --filename - >/dev/null
     mount -t tmpfs -o size=500000000 small "/var/lib/volumes/small-$number"
   done
-  install_release --set storage.className=small
+  install_release --set storage.className=small,resources.limits.cpu=1
   settles 3
+  kubectl exec "$release-1" -- /quipu config show --config /config/quipu.toml >settings
+  same "cores" "$(awk '$1 == "server.cores" { print $2 }' settings)" 1
   head --bytes 75MB /dev/urandom | base64 --wrap 100000 >lines
 
   quipu log create rolling --retention-bytes 100MB >/dev/null

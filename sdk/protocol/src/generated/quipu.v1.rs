@@ -5436,9 +5436,10 @@ pub struct PlacementPolicy {
     /// Bytes per second that each node copies to new replicas, from 100,000. Default: 0.
     #[prost(uint64, optional, tag = "3")]
     pub copy_rate: ::core::option::Option<u64>,
-    /// The same while clients append to logs of the sender or of the receiver. Default: 16,000,000.
+    /// The same for each core of the sender, while clients append to logs of the sender or of the receiver.
+    /// Default: 4,000,000.
     #[prost(uint64, optional, tag = "4")]
-    pub busy_copy_rate: ::core::option::Option<u64>,
+    pub busy_copy_rate_per_core: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RebalanceRequest {}

@@ -67,9 +67,9 @@ pub(super) const POLICY_RULES: [PolicyRule; 4] = [
     },
     PolicyRule { name: "copy_rate", get: |policy| policy.copy_rate, set: |policy, rate| policy.copy_rate(rate) },
     PolicyRule {
-        name: "busy_copy_rate",
-        get: |policy| policy.busy_copy_rate,
-        set: |policy, rate| policy.busy_copy_rate(rate),
+        name: "busy_copy_rate_per_core",
+        get: |policy| policy.busy_copy_rate_per_core,
+        set: |policy, rate| policy.busy_copy_rate_per_core(rate),
     },
 ];
 

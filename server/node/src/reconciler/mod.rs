@@ -154,7 +154,9 @@ impl Reconciler {
         }
         self.update_nodes(catalog);
         let policy = catalog.view(Catalog::policy);
-        self.context.peers().copy_pace().set_rates(catalog.view(Catalog::copy_rate), policy.busy_copy_rate);
+        let cores = self.context.config().cores;
+        let busy_rate = policy.busy_copy_rate_per_core.map(|rate| rate.saturating_mul(cores));
+        self.context.peers().copy_pace().set_rates(catalog.view(Catalog::copy_rate), busy_rate);
         // The staleness is read before the catalog. The catalog is then at least as new as the staleness claims.
         let has_caught_up = catalog.staleness().as_of.is_some();
         let (version, scope) = self.scope(catalog);

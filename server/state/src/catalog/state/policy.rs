@@ -17,8 +17,8 @@ pub struct Policy {
     pub balance_after: Option<Duration>,
     /// Bytes per second that each node copies to new replicas.
     pub copy_rate: Option<u64>,
-    /// Bytes per second that each node copies while clients append.
-    pub busy_copy_rate: Option<u64>,
+    /// Bytes per second that a node copies for each of its cores while clients append.
+    pub busy_copy_rate_per_core: Option<u64>,
 }
 
 impl Default for Policy {
@@ -35,7 +35,7 @@ impl Policy {
             restore_after: unless_off(policy.restore_after_ms).map(Duration::from_millis),
             balance_after: unless_off(policy.balance_after_ms).map(Duration::from_millis),
             copy_rate: unless_off(policy.copy_rate),
-            busy_copy_rate: unless_off(policy.busy_copy_rate),
+            busy_copy_rate_per_core: unless_off(policy.busy_copy_rate_per_core),
         }
     }
 
@@ -47,7 +47,7 @@ impl Policy {
             restore_after_ms: change.restore_after_ms.or(old.restore_after_ms),
             balance_after_ms: change.balance_after_ms.or(old.balance_after_ms),
             copy_rate: change.copy_rate.or(old.copy_rate),
-            busy_copy_rate: change.busy_copy_rate.or(old.busy_copy_rate),
+            busy_copy_rate_per_core: change.busy_copy_rate_per_core.or(old.busy_copy_rate_per_core),
         }))
     }
 }
@@ -59,7 +59,7 @@ impl From<Policy> for PlacementPolicy {
             restore_after_ms: ms(policy.restore_after),
             balance_after_ms: ms(policy.balance_after),
             copy_rate: Some(policy.copy_rate.unwrap_or(0)),
-            busy_copy_rate: Some(policy.busy_copy_rate.unwrap_or(0)),
+            busy_copy_rate_per_core: Some(policy.busy_copy_rate_per_core.unwrap_or(0)),
         }
     }
 }
