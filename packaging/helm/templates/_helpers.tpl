@@ -88,6 +88,7 @@ emptyDir: {}
 {{- $kafka = dict "listen" (append $kafka.listen "OUTSIDE://0.0.0.0:9094") "advertise" (print "OUTSIDE://" .) }}
 {{- end }}
 {{- $config := dict "advertise" (print "{hostname}." $domain ":7001") "join" (print $domain ":7001") "kafka" $kafka }}
+{{- $_ := set $config "cluster_name" (print .Release.Name "." .Release.Namespace) }}
 {{- $_ := set $config "raft" (dict "rejoin_after_removal" true) }}
 {{- $_ := set $config "security" (ternary (dict "certs_dir" "/certs") (dict "insecure" true) .Values.tls.enabled) }}
 {{- $service := print .Release.Name "." .Release.Namespace ".svc" }}

@@ -3,14 +3,20 @@
 {{- $scale := list "node" "scale" (toString .Values.replicas) "--timeout=10m" }}
 {{- $certs := include "quipu.certs" (dict "root" . "holder" "admin") | fromYaml | toJson }}
 # A rollback to the first revision runs that revision's Job again, which must not create a second cluster then. So the
-# Job takes the decisive argument of `quipu init` from here. Each upgrade withdraws it, and no rollback restores a hook.
+# Job takes the decisive argument of `quipu init` from here. The installation grants it by a hook, which no rollback
+# restores. Each upgrade adopts the object and withdraws the argument, even with --no-hooks.
 apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ $name }}-founding
+  labels: { app.kubernetes.io/managed-by: {{ .Release.Service }} }
   annotations:
-    helm.sh/hook: pre-install,pre-upgrade
-    helm.sh/hook-weight: "-1"
+    meta.helm.sh/release-name: {{ $name }}
+    meta.helm.sh/release-namespace: {{ .Release.Namespace }}
+    helm.sh/resource-policy: keep
+    {{- if $founds }}
+    helm.sh/hook: pre-install
+    {{- end }}
 data:
   argument: {{ ternary (print "--nodes=" .Values.replicas) "--help" $founds | quote }}
 ---

@@ -13,8 +13,8 @@ use crate::report;
 ///
 /// A node with --join or with raft.explicit_founding never creates a cluster by itself, so that
 /// the loss of a disk cannot lead to a second one. Run this command once in the life of such a
-/// cluster, with the address of one founder as --bootstrap. It waits until all founders answer,
-/// without a time limit. With TLS, it needs the certificate of admin.
+/// cluster, with the address of one founder as --bootstrap. It waits until all founders and
+/// all addresses of --join answer, without a time limit. With TLS, it needs the certificate of admin.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Example:

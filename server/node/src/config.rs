@@ -56,6 +56,8 @@ pub struct BootstrapOptions {
     /// Address of members through which a new node joins; its name may stand for several. With one, the node creates
     /// a cluster only with an operator's permit.
     pub join: Option<String>,
+    /// Name of the cluster; empty for none. A new node creates or joins a cluster only with nodes that have the same.
+    pub cluster_name: String,
     /// Zone that the node names when it registers; empty for none.
     pub zone: String,
     /// The addresses that the node registers for Kafka's clients, one for each listener.
@@ -172,6 +174,7 @@ impl NodeConfig {
             bootstrap: BootstrapOptions {
                 peers: BTreeMap::new(),
                 join: None,
+                cluster_name: String::new(),
                 zone: String::new(),
                 kafka_endpoints: Vec::new(),
                 founding_delay: Self::FOUNDING_DELAY,

@@ -61,6 +61,10 @@ pub(crate) struct ConfigArguments {
     /// the command `quipu init`. It needs no --peers then. Default: none.
     #[arg(long, value_name = "ADDRESS")]
     join: Option<String>,
+    /// Name of the cluster, the same on all its nodes. With an empty data directory, the node
+    /// ignores nodes with another name. Default: none.
+    #[arg(long, value_name = "NAME")]
+    cluster_name: Option<String>,
     /// Rack or availability zone of this node. The replicas of each log are spread over the zones.
     /// Default: none, as if the node had a zone of its own.
     #[arg(long, value_name = "NAME")]
@@ -120,6 +124,9 @@ impl ConfigArguments {
         }
         if let Some(address) = self.join {
             draft = draft.join(address);
+        }
+        if let Some(name) = self.cluster_name {
+            draft = draft.cluster_name(name);
         }
         if let Some(zone) = self.zone {
             draft = draft.zone(zone);

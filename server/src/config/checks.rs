@@ -7,8 +7,8 @@ use quipu_protocol::NodeId;
 
 use super::draft::Draft;
 use super::keys::{
-    ADVERTISE, CONSOLE_HOSTS, HTTP, JOIN, KAFKA_ADVERTISE, KAFKA_LISTEN, LISTEN, METRICS, NODE_ID, OTLP_ENDPOINT,
-    PEERS, ZONE,
+    ADVERTISE, CLUSTER_NAME, CONSOLE_HOSTS, HTTP, JOIN, KAFKA_ADVERTISE, KAFKA_LISTEN, LISTEN, METRICS, NODE_ID,
+    OTLP_ENDPOINT, PEERS, ZONE,
 };
 use super::listeners::{self, ListenerConfig};
 use super::oauth::OauthConfig;
@@ -39,8 +39,13 @@ impl Draft {
             check_address(JOIN, join, Port::Known)?;
         }
         self.console_host_names()?;
+        if let Some(name) = &self.cluster_name {
+            let expected = "1 to 253 letters, digits, dots, hyphens and underscores, such as payments";
+            check_label(CLUSTER_NAME, name, 253, expected)?;
+        }
         if let Some(zone) = &self.zone {
-            check_zone(zone)?;
+            let expected = "1 to 63 letters, digits, dots, hyphens and underscores, such as eu-west-1a";
+            check_label(ZONE, zone, 63, expected)?;
         }
         for address in kafka_listeners.iter().filter_map(|listener| listener.advertise.as_ref()) {
             check_kafka_advertise(address)?;
@@ -134,6 +139,7 @@ impl Draft {
             certs_directory: self.certs_directory,
             otlp_endpoint: self.otlp_endpoint.as_deref().map(without_scheme).map(ToOwned::to_owned),
             join: self.join,
+            cluster_name: self.cluster_name,
             zone: self.zone,
             store: self.store.map(|address| quipu_objects::Location { address, key_file: self.key_file }),
             peers: self.peers,
@@ -158,13 +164,12 @@ impl ServerConfig {
     }
 }
 
-fn check_zone(zone: &str) -> Result<(), ConfigError> {
+fn check_label(key: &str, label: &str, max_length: usize, expected: &'static str) -> Result<(), ConfigError> {
     let is_allowed = |character: char| character.is_ascii_alphanumeric() || "._-".contains(character);
-    if (1..=63).contains(&zone.len()) && zone.chars().all(is_allowed) {
+    if (1..=max_length).contains(&label.len()) && label.chars().all(is_allowed) {
         return Ok(());
     }
-    let expected = "1 to 63 letters, digits, dots, hyphens and underscores, such as eu-west-1a";
-    Err(ConfigError::BadValue { key: ZONE.to_owned(), found: format!("{zone:?}"), expected })
+    Err(ConfigError::BadValue { key: key.to_owned(), found: format!("{label:?}"), expected })
 }
 
 fn check_kafka_advertise(address: &str) -> Result<(), ConfigError> {

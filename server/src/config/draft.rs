@@ -8,8 +8,9 @@ use toml::{Table, Value};
 
 use super::ConfigError;
 use super::keys::{
-    ADVERTISE, CERTS_DIR, CONSOLE_HOSTS, DATA_DIR, HOSTNAME, HTTP, IgnoredVariable, JOIN, KAFKA_ADVERTISE,
-    KAFKA_LISTEN, KEY_FILE, LISTEN, METRICS, NODE_ID, OAUTH, OTHERS, OTLP_ENDPOINT, PEERS, STORE, ZONE,
+    ADVERTISE, CERTS_DIR, CLUSTER_NAME, CONSOLE_HOSTS, DATA_DIR, HOSTNAME, HTTP, IgnoredVariable, JOIN,
+    KAFKA_ADVERTISE, KAFKA_LISTEN, KEY_FILE, LISTEN, METRICS, NODE_ID, OAUTH, OTHERS, OTLP_ENDPOINT, PEERS, STORE,
+    ZONE,
 };
 use super::listeners::{LISTENERS, OptionKey};
 use super::machine::Machine;
@@ -40,6 +41,7 @@ pub struct Draft {
     pub(super) console_hosts: Option<String>,
     pub(super) otlp_endpoint: Option<String>,
     pub(super) join: Option<String>,
+    pub(super) cluster_name: Option<String>,
     pub(super) zone: Option<String>,
     pub(super) peers: BTreeMap<NodeId, String>,
     pub(super) data_directory: Option<PathBuf>,
@@ -80,7 +82,10 @@ impl Draft {
         for (key, value) in text.parse::<Table>()? {
             match (key.as_str(), value) {
                 (PEERS, Value::Table(peers)) => self = self.peers(peers_of_table(&peers)?),
-                (NODE_ID | LISTEN | ADVERTISE | HTTP | METRICS | DATA_DIR | JOIN | ZONE | PEERS, value) => {
+                (
+                    NODE_ID | LISTEN | ADVERTISE | HTTP | METRICS | DATA_DIR | JOIN | CLUSTER_NAME | ZONE | PEERS,
+                    value,
+                ) => {
                     self = self.top_level(&key, value)?;
                 }
                 (_, Value::Table(section)) if is_section(&key) => {
@@ -104,6 +109,7 @@ impl Draft {
             (ADVERTISE, Value::String(address)) => Ok(self.advertise(address)),
             (LISTEN, Value::String(address)) => Ok(self.listen(address)),
             (JOIN, Value::String(address)) => Ok(self.join(address)),
+            (CLUSTER_NAME, Value::String(name)) => Ok(self.cluster_name(name)),
             (ZONE, Value::String(zone)) => Ok(self.zone(zone)),
             (HTTP, Value::String(address)) => Ok(self.http(address)),
             (METRICS, Value::String(address)) => Ok(self.metrics(address)),
@@ -308,6 +314,13 @@ impl Draft {
         self.note_origin(JOIN)
     }
 
+    /// Sets the name of the cluster. A new node creates or joins a cluster only with nodes that have the same name.
+    #[must_use]
+    pub fn cluster_name(mut self, name: impl Into<String>) -> Self {
+        self.cluster_name = Some(name.into());
+        self.note_origin(CLUSTER_NAME)
+    }
+
     /// Sets the zone: nodes that may fail together name the same one.
     #[must_use]
     pub fn zone(mut self, zone: impl Into<String>) -> Self {
@@ -412,6 +425,7 @@ impl Draft {
             (METRICS, self.metrics.clone()),
             (DATA_DIR, self.data_directory.as_ref().map(|path| path.display().to_string())),
             (JOIN, self.join.clone()),
+            (CLUSTER_NAME, self.cluster_name.clone()),
             (ZONE, self.zone.clone()),
             (PEERS, (!peers.is_empty()).then(|| peers.join(","))),
             (STORE, self.store.clone()),

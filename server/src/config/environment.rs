@@ -121,6 +121,7 @@ impl Draft {
             STORE => Ok(self.store(text)),
             KEY_FILE => Ok(self.key_file(text)),
             JOIN => Ok(self.join(text)),
+            keys::CLUSTER_NAME => Ok(self.cluster_name(text)),
             // Kubernetes sets a variable to the empty text if the label to which it refers is missing.
             ZONE if text.is_empty() => Ok(self),
             ZONE => Ok(self.zone(text)),

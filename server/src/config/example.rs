@@ -44,6 +44,10 @@ pub fn example() -> String {
          # the command `quipu init`.\n\
          # join = \"10.0.0.2:7001\"\n\
          \n\
+         # Name of the cluster, the same on all its nodes. A new node ignores nodes with\n\
+         # another name, so that a stale address cannot lead it into another cluster.\n\
+         # cluster_name = \"payments\"\n\
+         \n\
          # Rack or availability zone of this node. Replicas are spread over the zones.\n\
          # zone = \"eu-west-1a\"\n\
          \n\

@@ -11,6 +11,7 @@ pub(super) const METRICS: &str = "metrics";
 pub(super) const CERTS_DIR: &str = "security.certs_dir";
 pub(super) const DATA_DIR: &str = "data_dir";
 pub(super) const JOIN: &str = "join";
+pub(super) const CLUSTER_NAME: &str = "cluster_name";
 pub(super) const ZONE: &str = "zone";
 pub(super) const PEERS: &str = "peers";
 pub(super) const STORE: &str = "archive.store";
@@ -27,7 +28,7 @@ pub(super) const OAUTH_CA_FILE: &str = "oauth.ca_file";
 /// The keys that describe the OpenID provider.
 pub(super) const OAUTH: [&str; 5] = [OAUTH_ISSUER, OAUTH_AUDIENCE, OAUTH_USER_CLAIM, OAUTH_JWKS, OAUTH_CA_FILE];
 /// All keys that are not in the table of settings, in the order of the example file.
-pub(super) const OTHERS: [&str; 21] = [
+pub(super) const OTHERS: [&str; 22] = [
     NODE_ID,
     LISTEN,
     ADVERTISE,
@@ -35,6 +36,7 @@ pub(super) const OTHERS: [&str; 21] = [
     METRICS,
     DATA_DIR,
     JOIN,
+    CLUSTER_NAME,
     ZONE,
     PEERS,
     STORE,

@@ -70,6 +70,7 @@ pub struct ServerConfig {
     console_hosts: Vec<String>,
     otlp_endpoint: Option<String>,
     join: Option<String>,
+    cluster_name: Option<String>,
     zone: Option<String>,
     peers: BTreeMap<NodeId, String>,
     data_directory: Option<PathBuf>,
@@ -143,6 +144,11 @@ impl ServerConfig {
     /// Address of one or more members through which a new node joins, `host:port`; `None` without one.
     pub fn join(&self) -> Option<&str> {
         self.join.as_deref()
+    }
+
+    /// The name of the node's cluster; `None` if it is not set.
+    pub fn cluster_name(&self) -> Option<&str> {
+        self.cluster_name.as_deref()
     }
 
     /// The node's rack or availability zone; `None` if it is not set.

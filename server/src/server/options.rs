@@ -19,6 +19,7 @@ pub(super) fn node_config(config: &ServerConfig) -> NodeConfig {
         bootstrap: BootstrapOptions {
             peers: config.peers().clone(),
             join: config.join().map(ToOwned::to_owned),
+            cluster_name: config.cluster_name().unwrap_or_default().to_owned(),
             zone: config.zone().unwrap_or_default().to_owned(),
             kafka_endpoints: Vec::new(),
             founding_delay: Duration::from_millis(settings.founding_delay_ms),

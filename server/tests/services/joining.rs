@@ -57,7 +57,11 @@ impl Site {
 
     /// Starts the node of a host, with an empty disk.
     async fn start(&self, host: u64) -> Server {
-        let config = Draft::new().host_name(format!("quipu-{host}")).toml(SHARED).and_then(Draft::validate);
+        self.start_as(host, Draft::new()).await
+    }
+
+    async fn start_as(&self, host: u64, draft: Draft) -> Server {
+        let config = draft.host_name(format!("quipu-{host}")).toml(SHARED).and_then(Draft::validate);
         let outside = outside(&self.environment, Arc::new(MemoryDisk::new(host)));
         Server::start(config.expect("is valid"), outside).await.expect("the node starts")
     }
@@ -97,13 +101,14 @@ async fn waits_for(server: &Server, expected: &str) {
 #[tokio::test]
 async fn nodes_found_a_cluster_only_on_request_and_only_all_together() {
     let site = Site::new();
-    site.publish(&[1, 2, 3]);
+    site.publish(&[1, 2]);
     let first = site.start(1).await;
     let second = site.start(2).await;
     waits_for(&first, "run `quipu init`").await;
     assert_eq!(site.ask_to_found(1, 3).await, Founding::Waiting("node 3 does not answer".to_owned()));
 
     let third = site.start(3).await;
+    site.publish(&[1, 2, 3]);
     let (cluster, same) = tokio::join!(site.found(1, 3), site.found(2, 3));
     assert_eq!(cluster, same);
     for server in [&first, &second, &third] {
@@ -133,7 +138,7 @@ async fn new_node_looks_past_its_own_address_and_resolves_the_name_again() {
 #[tokio::test]
 async fn request_to_found_makes_a_node_join_the_cluster_that_its_peers_have() {
     let site = Site::new();
-    site.publish(&[1, 2]);
+    site.publish(&[1]);
     let _first = site.start(1).await;
     let cluster = site.found(1, 1).await;
     site.publish(&[2]);
@@ -142,4 +147,31 @@ async fn request_to_found_makes_a_node_join_the_cluster_that_its_peers_have() {
 
     site.publish(&[1, 2]);
     assert_eq!(site.found(2, 2).await, cluster);
+}
+
+#[tokio::test]
+async fn no_cluster_is_founded_while_an_address_of_the_name_is_silent() {
+    let site = Site::new();
+    site.publish(&[1, 2]);
+    let first = site.start(1).await;
+    let Founding::Waiting(reason) = site.ask_to_found(1, 1).await else { panic!("node 2 may have a cluster") };
+    assert!(reason.contains("quipu-2:7001 does not answer"), "{reason}");
+
+    site.publish(&[1]);
+    assert_eq!(site.found(1, 1).await, cluster_of(&first).await);
+}
+
+#[tokio::test]
+async fn stale_address_does_not_lead_a_new_node_into_a_cluster_with_another_name() {
+    let site = Site::new();
+    site.publish(&[1]);
+    let _first = site.start_as(1, Draft::new().cluster_name("staging")).await;
+    let cluster = site.found(1, 1).await;
+
+    let stranger = site.start_as(2, Draft::new().cluster_name("payments")).await;
+    waits_for(&stranger, r#"has the cluster_name "staging", and this node "payments""#).await;
+    let nameless = site.start(3).await;
+    waits_for(&nameless, r#"has the cluster_name "staging", and this node """#).await;
+    let member = site.start_as(4, Draft::new().cluster_name("staging")).await;
+    assert_eq!(cluster_of(&member).await, cluster);
 }

@@ -177,7 +177,7 @@ async fn empty_node_with_an_address_to_join_creates_no_cluster() {
     let joining = cluster.node(2).start();
     eventually("node 2 waits", async || {
         let said = joining.log_tail();
-        if said.contains("no other node at") { Ok(()) } else { Err(said) }
+        if said.contains("no other node of this cluster answers at") { Ok(()) } else { Err(said) }
     })
     .await;
     start(&cluster, &[1]).await;

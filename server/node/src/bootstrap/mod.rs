@@ -215,13 +215,16 @@ fn foreign_peers(decision: &Decision) -> Option<String> {
 /// Decides on the basis of the other nodes' answers, each under the number by which the node is
 /// listed. A silent node has `None`.
 ///
-/// 1. The node waits if an address belongs to another node than is listed, or the peers have several clusters.
+/// 1. The node waits if an address belongs to another node or cluster than is listed, or the peers have several clusters.
 /// 2. If the peers have one cluster, the node takes part in it: as a founder if they name this disk as one.
 /// 3. Otherwise it creates a cluster, once all peers have answered and list the same nodes.
 fn decide(me: &Introduction, answers: &BTreeMap<NodeId, Option<Introduction>>, round: u64) -> Decision {
     for (node, answer) in answers {
         if let Some(answer) = answer.as_ref().filter(|answer| answer.node != node.get()) {
             return wait(format!("node {node} is listed with the address of node {}", answer.node));
+        }
+        if let Some(difference) = answer.as_ref().and_then(|answer| other_cluster_name(me, answer)) {
+            return wait(difference);
         }
     }
     let answered = || answers.iter().filter_map(|(node, answer)| Some((*node, answer.as_ref()?)));
@@ -270,6 +273,15 @@ fn decide_among_members(me: &Introduction, answers: &[Answer], round: u64) -> Op
         }
     }
     Some(Decision::Join { via: NodeId::new(chosen.from.node), address: chosen.address.clone() })
+}
+
+/// Describes the difference if `other` has another name for its cluster than this node.
+fn other_cluster_name(me: &Introduction, other: &Introduction) -> Option<String> {
+    if other.cluster_name == me.cluster_name {
+        return None;
+    }
+    let Introduction { node, address, cluster_name, .. } = other;
+    Some(format!("node {node} at {address} has the cluster_name {cluster_name:?}, and this node {:?}", me.cluster_name))
 }
 
 fn wait(reason: String) -> Decision {

@@ -2,18 +2,19 @@
 //!
 //! All nodes of a cluster may have the same address to join, such as the name of a headless service. That name may
 //! stand for the asking node too, for nodes that are new as well, and for nodes that are gone. So each round resolves
-//! it again, and asks all its addresses.
+//! it again, and asks all its addresses. A stale address may belong to another cluster by now, so nodes with another
+//! `cluster_name` are ignored.
 //!
 //! # Invariant
 //! A permit names the founders by their count: they are the nodes 1 to that number. Two nodes that get the same permit
-//! therefore create the same cluster.
+//! therefore create the same cluster. They do so only once all seeds answer, because a silent one may have a cluster.
 
 use std::collections::BTreeMap;
 
 use quipu_formats::peer::Introduction;
 use quipu_protocol::{Incarnation, NodeId};
 
-use super::{Decision, Founders, HELLO_TIMEOUT, Inquiry, cluster_id, decide_among_members, wait};
+use super::{Decision, Founders, HELLO_TIMEOUT, Inquiry, cluster_id, decide_among_members, other_cluster_name, wait};
 use crate::context::NodeContext;
 
 /// Maximum number of addresses that are asked in one round.
@@ -43,20 +44,44 @@ pub(super) async fn ask(context: &NodeContext, name: &str, round: u64) -> Inquir
     let me = context.peers().me();
     let mut answers = Vec::new();
     let mut failures = Vec::new();
+    let mut reached = Vec::new();
+    let mut silent = Vec::new();
     for (address, answer) in futures_util::future::join_all(calls).await {
-        match answer {
-            Ok(from) if from.incarnation == me.incarnation => {}
-            Ok(from) => answers.push(Answer { address, from }),
-            Err(error) => failures.push(format!("{address}: {error}")),
+        let from = match answer {
+            Ok(from) => from,
+            Err(error) => {
+                failures.push(format!("{address}: {error}"));
+                silent.push(address);
+                continue;
+            }
+        };
+        reached.push(address.clone());
+        if let Some(difference) = other_cluster_name(&me, &from) {
+            failures.push(difference);
+        } else if from.incarnation != me.incarnation {
+            answers.push(Answer { address, from });
         }
     }
     let permit = context.progress().permit(context.clock().monotonic());
-    let decision = match (decide_among_members(&me, &answers, round), permit) {
-        (Some(decision), _) => decision,
-        (None, Some(permit)) => found(&me, &answers, permit.nodes),
-        (None, None) => wait(why_no_member(name, &answers, &failures)),
+    let decision = match (decide_among_members(&me, &answers, round), permit, possible_member(&reached, &silent)) {
+        (Some(decision), ..) => decision,
+        (None, None, _) => wait(why_no_member(name, &answers, &failures)),
+        (None, Some(_), Some(address)) => wait(format!(
+            "{address} does not answer, and may have a cluster already: start that node, or remove it from {name}"
+        )),
+        (None, Some(permit), None) => found(&me, &answers, permit.nodes),
     };
     Inquiry { decision, failures }
+}
+
+/// Returns a silent address at which a member of a cluster may be.
+///
+/// A name often stands for addresses of both IPv4 and IPv6, while the nodes listen on one kind only. So if any node
+/// answers, only the kinds at which one does are considered.
+fn possible_member<'a>(reached: &[String], silent: &'a [String]) -> Option<&'a String> {
+    let is_ipv6 = |address: &String| address.starts_with('[');
+    let is_of_used_kind = |address: &&String| reached.iter().any(|other| is_ipv6(other) == is_ipv6(address));
+    silent.iter().find(|address| reached.is_empty() || is_of_used_kind(address))
 }
 
 /// Decides to create a cluster of the nodes 1 to `count`, once each of them has answered. No answer names a cluster.
@@ -79,10 +104,24 @@ pub(super) fn found(me: &Introduction, answers: &[Answer], count: u32) -> Decisi
 
 fn why_no_member(name: &str, answers: &[Answer], failures: &[String]) -> String {
     if let ([], [failure, ..]) = (answers, failures) {
-        return format!("no other node at {name} answers: {failure}");
+        return format!("no other node of this cluster answers at {name}: {failure}");
     }
     format!(
         "no node at {name} has a cluster to join. If the cluster has existed, check the data directories of its nodes. \
          Only for a new cluster, run `quipu init`"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn silent_address_counts_unless_the_nodes_listen_only_on_the_other_kind() {
+        let ipv4 = ["10.0.0.1:7001".to_owned()];
+        let ipv6 = ["[fd00::1]:7001".to_owned()];
+        assert_eq!(possible_member(&ipv4, &ipv6), None);
+        assert_eq!(possible_member(&ipv4, &ipv4), Some(&ipv4[0]));
+        assert_eq!(possible_member(&[], &ipv6), Some(&ipv6[0]));
+    }
 }

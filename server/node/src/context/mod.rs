@@ -376,6 +376,7 @@ fn introduction(config: &NodeConfig, identity: &stored::Identity, boot: u64) -> 
         starts: identity.starts.iter().map(start_message).collect(),
         follows_removal: false,
         zone: config.bootstrap.zone.clone(),
+        cluster_name: config.bootstrap.cluster_name.clone(),
         kafka_endpoints: config.bootstrap.kafka_endpoints.clone(),
         recovered_from: identity.recovered_from.clone(),
         format_version: FORMAT_VERSION,

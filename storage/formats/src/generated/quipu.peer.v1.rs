@@ -44,6 +44,9 @@ pub struct Introduction {
     /// Its listeners for Kafka's clients.
     #[prost(message, repeated, tag = "101")]
     pub kafka_endpoints: ::prost::alloc::vec::Vec<::quipu_protocol::v1::KafkaEndpoint>,
+    /// The name that its configuration gives its cluster; empty for none. A new node ignores nodes with another one.
+    #[prost(string, tag = "102")]
+    pub cluster_name: ::prost::alloc::string::String,
 }
 /// One start of a data directory.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
