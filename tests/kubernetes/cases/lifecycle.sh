@@ -6,9 +6,12 @@ main() {
   restrict_pods
   install
   start_writers
-  local cluster step
+  local cluster step steps=(
+    upgrade_without_hooks restart grow_and_shrink delete_all_pods lose_a_claim lose_an_only_copy mount_wrongly
+    evict_beside_a_cut renew_certificates
+  )
   cluster=$(cluster_id)
-  for step in ${STEPS:-restart grow_and_shrink delete_all_pods lose_a_claim mount_wrongly evict_beside_a_cut renew_certificates}; do
+  for step in ${STEPS:-${steps[*]}}; do
     "$step"
     say "$step: done"
   done
@@ -121,12 +124,7 @@ lose_a_claim() {
 # A rollout gives node 3 another directory, while it has the only replica of a log. It stops there, and is rolled back.
 # Then the same mistake hits all Pods at once, and the rollback goes to the revision that has created the cluster.
 mount_wrongly() {
-  local home
-  quipu log create single --replicas 1 >/dev/null
-  echo tea | quipu append single >/dev/null
-  home=$(quipu log describe single --json | grep -o '"node":[0-9]*' | head -n 1 | cut -d: -f2)
-  [ "$home" = 3 ] || quipu log move single --from "$home" --to 3 >/dev/null
-
+  create_single_on 3
   upgrade_release --set-json 'env=[{"name": "QUIPU_DATA_DIR", "value": "/var/lib/quipu/wrong"}]'
   await "the doctor to name the empty directory" doctor_finds '[empty-directory:3]'
   helm rollback "$release" --timeout "${PATIENCE}s" >/dev/null
@@ -141,6 +139,38 @@ mount_wrongly() {
   settles 3
   same "the log with one replica" "$(quipu read single)" tea
   quipu log delete single --yes >/dev/null
+}
+
+may_found() { kubectl get configmap "$release-founding" --output 'jsonpath={.data.argument}' | grep -c -e --nodes || true; }
+
+# Even without hooks, the first upgrade withdraws the right to create a cluster, and no rollback restores it.
+upgrade_without_hooks() {
+  same "right to create a cluster after the installation" "$(may_found)" 1
+  upgrade_release --no-hooks
+  helm rollback "$release" 1 --no-hooks >/dev/null
+  same "right to create a cluster after a rollback" "$(may_found)" 0
+  settles 3
+}
+
+# The claim with the only replica of a log is gone for good. Its Pod waits until the operator gives that log up.
+lose_an_only_copy() {
+  create_single_on 3
+  kubectl delete --wait=false persistentvolumeclaim "data-$release-3" >/dev/null
+  kubectl delete pod "$release-3" >/dev/null
+  await "the doctor to name the empty directory" doctor_finds '[empty-directory:3]'
+  quipu node confirm-loss 3 --yes >/dev/null
+  await "node 3 to join" logs_mention 3 'joining a cluster'
+  await "the deletion of the lost log" quipu log delete single --yes
+  settles 3
+}
+
+# create_single_on NODE: creates the log `single`, whose only replica is on that node.
+create_single_on() {
+  local home
+  quipu log create single --replicas 1 >/dev/null
+  echo tea | quipu append single >/dev/null
+  home=$(quipu log describe single --json | grep -o '"node":[0-9]*' | head -n 1 | cut -d: -f2)
+  [ "$home" = "$1" ] || quipu log move single --from "$home" --to "$1" >/dev/null
 }
 
 logs_mention() { kubectl logs "$release-$1" | grep -F "$2"; }
@@ -160,6 +190,8 @@ evict() {
     <<<"{\"apiVersion\": \"policy/v1\", \"kind\": \"Eviction\", \"metadata\": {\"name\": \"$release-$1\"}}" 2>&1
 }
 
+is_replaced() { [ "$(kubectl get pod "$release-$1" --output 'jsonpath={.metadata.uid}')" != "$2" ]; }
+
 evict_beside_a_cut() {
   in_network_of 1 nft --file - <<END
 table ip cut {
@@ -170,7 +202,16 @@ END
   kubectl wait poddisruptionbudget "$release" --for 'jsonpath={.status.disruptionsAllowed}=0' >/dev/null
   same "an eviction beside the cut" "$(evict 2 | grep -o TooManyRequests || true)" TooManyRequests
 
+  # A deletion ignores the budget. The Pod then waits by itself, so that the logs keep their majorities.
+  local deleted
+  deleted=$(kubectl get pod "$release-3" --output 'jsonpath={.metadata.uid}')
+  kubectl delete pod "$release-3" --wait=false >/dev/null
+  ! kubectl wait pod "$release-3" --for delete --timeout 15s >/dev/null 2>&1 || fail "a Pod has stopped beside the cut"
+  same "the waiting Pod" "$(kubectl get pod "$release-3" --output 'jsonpath={.metadata.uid}')" "$deleted"
+
   in_network_of 1 nft delete table ip cut
+  await "Pod 3 to be replaced" is_replaced 3 "$deleted"
+  settles 3
   await "an eviction after the cut" evict 2
   await "Pod 2 to go" is_unready 2
   settles 3
@@ -183,10 +224,13 @@ serves_certificate() { [ "$(served_certificate "$1")" = "$2" ]; }
 
 renew_certificates() {
   local before renewed node
+  kubectl get secret "$release-nodes" --output 'jsonpath={.data.tls\.crt}' | base64 --decode >former.crt
+  ! quipu certs revoke former.crt >/dev/null 2>&1 || fail "the key of all Pods was revoked"
   before=$(pods --output 'jsonpath={..uid}')
   upgrade_release
   renewed=$(kubectl get secret "$release-nodes" --output 'jsonpath={.data.tls\.crt}' | base64 --decode | openssl x509 -noout -serial)
   for node in 1 2 3; do await "node $node to use its new certificate" serves_certificate $node "$renewed"; done
+  quipu certs revoke former.crt >/dev/null 2>&1
   settles 3
   [ "$(pods --output 'jsonpath={..uid}')" = "$before" ] || fail "the renewal has replaced a Pod"
 }

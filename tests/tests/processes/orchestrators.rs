@@ -5,6 +5,8 @@ use std::fs;
 use quipu_sdk::{LogConfig, NodePhase};
 use quipu_tests::{Cluster, Node, eventually, http_get};
 
+use crate::nodes::nodes_of;
+
 async fn answers(cluster: &Cluster, node: &Node, path: &str, status: u16, reason: &str) {
     eventually(&format!("{path} answers {status}"), async || {
         let answer = http_get(&cluster.http_of(node), path).await.map_err(|error| error.to_string())?;
@@ -137,6 +139,22 @@ async fn doctor_names_a_drained_node_that_leaves_new_logs_with_two_replicas() {
     cluster.quipu(["node", "drain", "3"]).succeeds().await;
     let report = cluster.quipu(["doctor", "--ignore", "backup"]).is_refused().await;
     report.shows("[drained-node:3]").shows("New logs get only 2 replicas");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn doctor_names_a_drain_whose_only_target_has_gone() {
+    let cluster = Cluster::start(4).await;
+    cluster.create("orders").await;
+    // At this rate, the copy would take 100 s.
+    let records = format!("{}\n", "x".repeat(10_000)).repeat(1_000);
+    cluster.quipu(["append", "orders", "--compression", "none"]).input(records).succeeds().await;
+    cluster.quipu(["node", "policy", "--copy-rate", "100kB"]).succeeds().await;
+    let nodes = nodes_of(&cluster, "orders").await;
+    let target = (1..=4).find(|node| !nodes.contains(node)).expect("a fourth node");
+
+    cluster.quipu(["node", "drain", &nodes[0].to_string(), "--no-wait"]).succeeds().await;
+    cluster.node(target).kill();
+    doctor_finds(&cluster, &format!("[stuck-drain:{}]", nodes[0])).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
