@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use futures_util::future::{OptionFuture, join, ready};
+use futures_util::future::{join, ready};
 use quipu_kafka::{ApiKey, RequestHeader, decode_request};
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::transport::Incoming;
@@ -35,6 +35,7 @@ use super::frames::{self, FrameReader};
 use super::sasl::Login;
 use super::unconfirmed::Unconfirmed;
 use super::{fetch, metadata, produce};
+use crate::config::Settings;
 use crate::security::{Accepted, KafkaListener, Traffic};
 use crate::services::read_buffers::SendQueue;
 use crate::services::windows::Window;
@@ -43,16 +44,17 @@ use crate::services::{MAX_BATCH_BYTES, Sender, Services, Shared};
 /// Size limit of a request before the login, in bytes.
 const ANONYMOUS_BYTES: usize = 16 << 10;
 
-/// Size limit of every request but Produce, in bytes.
+/// Size limit of every request but Produce, in bytes. The limit of Produce is at least as high.
 const MAX_REQUEST_BYTES: usize = 8 << 20;
 
 /// Memory for the outcome of one topic or partition of a Produce request, in bytes.
 const OUTCOME_BYTES: usize = 1 << 10;
 
-/// Time for the body of a large Produce request to arrive, in addition to its time at [`SLOWEST_BYTES_PER_SECOND`]. The
-/// request has memory reserved meanwhile, for which other clients may wait.
-const MIN_BODY_TIME: Duration = Duration::from_secs(20);
-const SLOWEST_BYTES_PER_SECOND: usize = 100_000;
+/// Time for the first step of a large request to arrive. Each step adds its time at [`SLOWEST_BYTES_PER_SECOND`], up to
+/// this reserve. The request has memory reserved meanwhile, for which other clients may wait.
+const MAX_BODY_DELAY: Duration = Duration::from_secs(20);
+const SLOWEST_BYTES_PER_SECOND: u32 = 100_000;
+const BODY_STEP_BYTES: u32 = 256 << 10;
 
 /// Interval at which a throttled connection checks its quota again.
 const QUOTA_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -230,29 +232,51 @@ impl Requests<'_> {
 
     /// Returns the next request; `None` if the connection has ended, or was idle for too long.
     ///
-    /// A large Produce request is read only once the node has memory for it. The returned window reserves that memory.
+    /// A large request is read only once the node has memory for it. The returned window reserves that memory.
     async fn next_frame(&mut self) -> Result<Option<(Bytes, Option<Window>)>, Close> {
         let link = self.link;
         let login = &self.login;
-        let next = self.frames.peek(|key| size_limit(login, key));
+        let next = self.frames.peek(|key| size_limit(login, key, &link.shared().settings));
         let idle_limit = (self.last_key == Some(ApiKey::AddOffsetsToTxn)).then_some(IDLE_AFTER_OFFSETS);
         let peeked = link.ended.run_until_cancelled(link.with_idle_timeout(idle_limit, next)).await;
-        let Some((key, length)) = peeked.flatten().transpose()?.flatten() else { return Ok(None) };
+        let Some((code, length)) = peeked.flatten().transpose()?.flatten() else { return Ok(None) };
 
-        let is_large = key == ApiKey::Produce.code() && length > frames::LARGE_BYTES;
-        let has_user = link.window.borrow().has_user();
-        if is_large && !has_user {
-            // A client with a certificate may begin with this request.
-            link.assign_window(&login.sender(ApiKey::Produce).await?);
+        let mut reservation = None;
+        if length > frames::LARGE_BYTES {
+            let Some(key) = ApiKey::from_code(code) else {
+                return Err(Close(format!("a client has sent the unsupported request {code}")));
+            };
+            let has_user = link.window.borrow().has_user();
+            if !has_user {
+                // A client with a certificate may begin with this request.
+                link.assign_window(&login.sender(key).await?);
+            }
+            let received = link.ended.run_until_cancelled(Box::pin(self.receive_large(length))).await;
+            let Some(window) = received.flatten() else { return Ok(None) };
+            // These two wait for the requests of other members, which need memory too.
+            let waits_for_others = matches!(key, ApiKey::JoinGroup | ApiKey::SyncGroup);
+            reservation = (!waits_for_others).then_some(window);
         }
-        let reserving = is_large.then(|| link.window.borrow().reserve(length));
-        let read_body = async {
-            let reservation = OptionFuture::from(reserving).await;
-            let time_limit = is_large.then(|| MIN_BODY_TIME + time_at_slowest_rate(length));
-            let frame = link.with_idle_timeout(time_limit, self.frames.take(length)).await.flatten()?;
-            Some((frame, reservation))
-        };
-        Ok(link.ended.run_until_cancelled(read_body).await.flatten())
+        let taken = link.ended.run_until_cancelled(link.with_idle_timeout(None, self.frames.take(length))).await;
+        Ok(taken.flatten().flatten().map(|frame| (frame, reservation)))
+    }
+
+    /// Reserves memory for a frame of `length` bytes, and waits for its bytes. Returns `None` if the connection ends, or
+    /// is too slow.
+    async fn receive_large(&mut self, length: usize) -> Option<Window> {
+        let reserving = self.link.window.borrow().reserve(length);
+        let reservation = reserving.await;
+        let clock = &self.link.shared().environment.clock;
+        let time_of_step = Duration::from_secs(1) * BODY_STEP_BYTES / SLOWEST_BYTES_PER_SECOND;
+        let mut deadline = clock.monotonic() + MAX_BODY_DELAY;
+        let mut received = 0;
+        while received < length {
+            received = length.min(received + BODY_STEP_BYTES as usize);
+            let time_left = deadline.saturating_sub(clock.monotonic());
+            clock.timeout(time_left, self.frames.receive(received, length)).await.ok()??;
+            deadline = (deadline + time_of_step).min(clock.monotonic() + MAX_BODY_DELAY);
+        }
+        Some(reservation)
     }
 
     /// Handles one request. Returns `None` if the connection has ended meanwhile.
@@ -369,16 +393,14 @@ impl Requests<'_> {
     }
 }
 
-const fn time_at_slowest_rate(bytes: usize) -> Duration {
-    Duration::from_secs((bytes / SLOWEST_BYTES_PER_SECOND) as u64)
-}
-
 /// Returns the size limit of a request with the API key `key`, in bytes.
-fn size_limit(login: &Login, key: i16) -> usize {
+fn size_limit(login: &Login, key: i16, settings: &Settings) -> usize {
     if !login.is_complete() {
         ANONYMOUS_BYTES
     } else if key == ApiKey::Produce.code() {
-        MAX_BATCH_BYTES
+        // A node with little memory cannot hold the largest request.
+        let buffer_bytes = usize::try_from(settings.append_buffer_bytes).unwrap_or(usize::MAX);
+        buffer_bytes.clamp(MAX_REQUEST_BYTES, MAX_BATCH_BYTES)
     } else {
         MAX_REQUEST_BYTES
     }

@@ -46,6 +46,12 @@ impl FrameReader {
         Ok(Some((key, length)))
     }
 
+    /// Waits for the first `bytes` of the frame whose `length` [`peek`](Self::peek) has returned. Returns `None` at the
+    /// end of the connection.
+    pub(super) async fn receive(&mut self, bytes: usize, length: usize) -> Option<()> {
+        self.fill_part(LENGTH_BYTES + bytes, LENGTH_BYTES + length).await.then_some(())
+    }
+
     /// Returns the frame whose `length` [`peek`](Self::peek) has returned; `None` at the end of the connection.
     pub(super) async fn take(&mut self, length: usize) -> Option<Bytes> {
         let mut frame = None;
@@ -82,8 +88,13 @@ impl FrameReader {
 
     /// Reads until the buffer contains at least `bytes` bytes. Returns false if the connection ends or fails first.
     async fn fill(&mut self, bytes: usize) -> bool {
+        self.fill_part(bytes, bytes).await
+    }
+
+    /// Reads until the buffer contains the first `bytes` of `expected_bytes`, by which it is sized.
+    async fn fill_part(&mut self, bytes: usize, expected_bytes: usize) -> bool {
         while self.buffer.len() < bytes {
-            let missing = bytes - self.buffer.len();
+            let missing = expected_bytes - self.buffer.len();
             let free = self.buffer.capacity() - self.buffer.len();
             let wanted = missing.min(self.buffer.len().max(TRUSTED_BYTES));
             if free < wanted.min(TRUSTED_BYTES) {

@@ -175,14 +175,19 @@ async fn stalled_requests_of_one_user_delay_no_other_one_and_end() {
     let mut admin = connect(&cluster.admin).await;
     assert_eq!(admin.create(1, &[]).await, ErrorCode::NONE);
 
-    let mut stalled = connect(&cluster.user("ann", &[]).await).await;
-    stalled.write(&(2 * BUFFER_BYTES).to_be_bytes()).await;
-    stalled.write(&ApiKey::Produce.code().to_be_bytes()).await;
-    let is_reserved = |gauge: &Gauge| gauge.name == "append-stream-bytes" && gauge.value >= u64::from(BUFFER_BYTES);
-    eventually(async || cluster.servers[0].footprint().iter().any(is_reserved).then_some(())).await;
+    let ann = cluster.user("ann", &[]).await;
+    for (offset, key) in [(0, ApiKey::Produce), (1, ApiKey::Metadata)] {
+        let mut stalled = connect(&ann).await;
+        stalled.write(&(8 * BUFFER_BYTES).to_be_bytes()).await;
+        stalled.write(&key.code().to_be_bytes()).await;
+        let is_reserved = |gauge: &Gauge| gauge.name == "append-stream-bytes" && gauge.value >= u64::from(BUFFER_BYTES);
+        eventually(async || cluster.servers[0].footprint().iter().any(is_reserved).then_some(())).await;
 
-    let before = cluster.clock.monotonic();
-    assert_eq!(admin.produce(0, batch(&[&"x".repeat(100_000)])).await, Ok(0));
-    assert!(cluster.clock.monotonic() < before + Duration::from_secs(20), "it has waited for the stalled request");
-    assert_eq!(cluster.hurry(stalled.frame()).await, None);
+        let stalled_at = cluster.clock.monotonic();
+        assert_eq!(admin.produce(0, batch(&[&"x".repeat(100_000)])).await, Ok(offset));
+        assert!(cluster.servers[0].footprint().iter().any(is_reserved), "it has waited for the stalled request");
+        assert_eq!(cluster.hurry(stalled.frame()).await, None);
+        // The whole request would have had 80 s at the slowest rate.
+        assert!(cluster.clock.monotonic() < stalled_at + MINUTE, "{key:?}");
+    }
 }
