@@ -15,6 +15,7 @@ metadata:
 spec:
   secretName: {{ $name }}-{{ $holder }}
   issuerRef: {{ toJson $.Values.tls.issuerRef }}
+  privateKey: { rotationPolicy: Always }
   dnsNames: {{ toJson $names }}
   usages: [digital signature, key encipherment, server auth, client auth]
 {{- end }}

@@ -95,20 +95,20 @@ pub(super) async fn revoke_key(permit: &Permit, request: v1::RevokeKeyRequest) -
     change(permit, request_id, String::new(), Change::RevokeKey(key_id)).await
 }
 
-/// Fails if several nodes report that they use this key. Its revocation would stop them all at once.
+/// Fails if a node reports that it uses this key, and other nodes may share it. Its revocation could stop them all at
+/// once.
 async fn check_not_shared_by_nodes(permit: &Permit, key_id: &Bytes) -> Result<(), v1::Error> {
-    // The reports may take a while, and a revocation is urgent. Nodes that have their own certificates share no key.
-    if !permit.caller().security()?.connections.is_for_any_node() {
-        return Ok(());
-    }
     let status = permit.node().reports().cluster_status().await;
     let uses_key = |node: &&v1::NodeStatus| node.security.as_ref().is_some_and(|security| security.key_id == key_id);
-    let users: Vec<String> = status.nodes.iter().filter(uses_key).map(|node| node.id.to_string()).collect();
-    if users.len() < 2 {
+    let users: Vec<String> = status.nodes.iter().filter(uses_key).map(|node| format!("node {}", node.id)).collect();
+    // If the nodes share a certificate, those that do not answer may use the key too.
+    let are_certificates_shared = permit.caller().security()?.connections.is_for_any_node();
+    let tolerated_users = usize::from(!are_certificates_shared);
+    if users.len() <= tolerated_users {
         return Ok(());
     }
     let problem = format!(
-        "the nodes {} use this key, and would all stop. First give them a certificate with a new key",
+        "this shared key is in use by {}, which would stop. First give all nodes a certificate with a new key",
         users.join(", ")
     );
     Err(v1::Error::invalid_argument("key_id", problem))

@@ -150,7 +150,7 @@ async fn key_that_all_nodes_use_is_not_revoked() {
     let ann = cluster.user("ann", &[]).await;
 
     let refusal = cluster.access().revoke_key(key).await.expect_err("would stop all nodes").to_string();
-    assert!(refusal.contains("use this key, and would all stop"), "{refusal}");
+    assert!(refusal.contains("this shared key is in use by node"), "{refusal}");
     assert!(cluster.access().revoked_keys().await.expect("are listed").is_empty());
     assert!(cluster.access().revoke_key(ann.key()).await.expect("another key is revoked"));
 }
