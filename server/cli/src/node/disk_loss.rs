@@ -39,6 +39,14 @@ pub(super) async fn confirm(arguments: &ConfirmLossArguments, client: &Client) -
     ));
     if !arguments.yes {
         confirmation::require("that directory would be refused for good", &format!("node {node}"))?;
+        // Another node may have failed while the question was open.
+        let lost_now = placement.describe_disk_loss(node).await?.lost;
+        if lost_now.count > loss.lost.count {
+            let logs = counted(lost_now.count, "log", "logs");
+            return Err(Failure::Refused(format!(
+                "by now {logs} would be lost, so nothing was changed: check the nodes"
+            )));
+        }
     }
     placement.confirm_disk_loss(&loss).await?;
     Ok(writeln!(io::stdout(), "node {node} joins with its empty data directory")?)
