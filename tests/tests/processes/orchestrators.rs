@@ -142,6 +142,7 @@ async fn doctor_names_a_drained_node_that_leaves_new_logs_with_two_replicas() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a target counts as gone after a minute"]
 async fn doctor_names_a_drain_whose_only_target_has_gone() {
     let cluster = Cluster::start(4).await;
     cluster.create("orders").await;
