@@ -294,10 +294,10 @@ impl Peers {
     /// Admits a node of this cluster that runs on its newest disk.
     pub fn admit(&self, from: &Introduction) -> Result<DiskReports, Refusal> {
         let Some(cluster) = self.cluster() else {
-            if from.cluster_id != 0 {
+            if from.cluster_id != 0 && from.cluster_name == self.me().cluster_name {
                 let _ = self.first_caller.set(from.clone());
             }
-            return Err(refusal(Reason::NotNow, "this node has no cluster yet"));
+            return Err(refusal(Reason::NoCluster, "this node has no cluster yet"));
         };
         let now = self.environment.clock.monotonic();
         let reports = self.disk_history.lock().admit(from, cluster, now)?;
@@ -308,7 +308,8 @@ impl Peers {
         Ok(reports)
     }
 
-    /// Waits until a member of a cluster calls this node while it has no cluster.
+    /// Waits until a member of a cluster calls this node while it has no cluster. Callers with another name for their
+    /// cluster do not count.
     pub async fn first_caller(&self) -> Introduction {
         self.first_caller.wait().await.clone()
     }

@@ -175,3 +175,38 @@ async fn stale_address_does_not_lead_a_new_node_into_a_cluster_with_another_name
     let member = site.start_as(4, Draft::new().cluster_name("staging")).await;
     assert_eq!(cluster_of(&member).await, cluster);
 }
+
+#[tokio::test]
+async fn permit_to_found_ends_with_its_request() {
+    let site = Site::new();
+    site.publish(&[1, 2]);
+    let first = site.start(1).await;
+    assert!(matches!(site.ask_to_found(1, 1).await, Founding::Waiting(_)));
+    site.publish(&[1]);
+    waits_for(&first, "run `quipu init`").await;
+}
+
+#[tokio::test]
+async fn node_that_a_member_has_called_founds_no_second_cluster() {
+    let site = Site::new();
+    site.publish(&[1, 2]);
+    let first = site.start(1).await;
+    let second = site.start(2).await;
+    site.found(1, 2).await;
+    cluster_of(&first).await;
+    cluster_of(&second).await;
+
+    // Node 1 returns with an empty disk, and the name no longer stands for node 2.
+    first.shutdown().await;
+    site.publish(&[1]);
+    let config = Draft::new().host_name("quipu-1").toml(SHARED).and_then(Draft::validate).expect("is valid");
+    let other_disk = outside(&site.environment, Arc::new(MemoryDisk::new(11)));
+    let _emptied = Server::start(config, other_disk).await.expect("the node starts");
+    let refuses = async |nodes| match site.ask_to_found(1, nodes).await {
+        Founding::Waiting(reason) => reason.contains("node 2 at quipu-2:7001 has a cluster already"),
+        other => panic!("{other:?}"),
+    };
+    // Two founders cannot be found, so this request is harmless until node 2 has called.
+    within(async { while !refuses(2).await {} }).await;
+    assert!(refuses(1).await);
+}

@@ -314,10 +314,10 @@ impl Peers {
         UnaryError::Refused(refusal.message)
     }
 
-    /// Drops a connection that has reached another node than the intended one. It would keep doing
+    /// Drops a connection that may have reached another node than the intended one. It would keep doing
     /// so after the address has returned to that node.
     fn discard_if_misdirected(&self, address: &str, refusal: &Refusal) {
-        if matches!(refusal.reason(), Reason::OtherCluster | Reason::Malformed) {
+        if matches!(refusal.reason(), Reason::OtherCluster | Reason::NoCluster | Reason::Malformed) {
             self.discard_channel(address);
         }
     }

@@ -360,9 +360,12 @@ fn classify_refusal(node: NodeId, by: NodeId, refusal: Refusal) -> Result<JoinOu
         Reason::Removed => Err(Fatal::Removed { node }),
         Reason::LossNotConfirmed | Reason::NotResumed => Ok(JoinOutcome::NeedsOperator(refusal.message)),
         Reason::DiskInUse => Ok(JoinOutcome::DiskInUse(refusal.message)),
-        Reason::NotNow | Reason::NotLeader | Reason::NoSuchReplica | Reason::Stopped | Reason::Unspecified => {
-            Ok(JoinOutcome::NotNow(refusal.message))
-        }
+        Reason::NotNow
+        | Reason::NoCluster
+        | Reason::NotLeader
+        | Reason::NoSuchReplica
+        | Reason::Stopped
+        | Reason::Unspecified => Ok(JoinOutcome::NotNow(refusal.message)),
     }
 }
 

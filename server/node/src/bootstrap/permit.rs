@@ -12,14 +12,13 @@ use crate::context::{FoundingPermit, NodeContext};
 /// Maximum number of founders that a permit may name.
 const MAX_FOUNDERS: u32 = 128;
 
-/// Time for which the permit of one request lasts. An operator's command repeats the request, so that no permit
-/// remains once that command is interrupted.
-const PERMIT_TIME: Duration = Duration::from_secs(5);
-
 /// Longest time for which a request waits for the effect of its permit.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// Permits this node to create a cluster of `nodes` founders, and answers with the result of its next attempt.
+///
+/// The permit ends with the request. An operator's command repeats the request, so that no permit remains once that
+/// command is interrupted.
 pub(crate) async fn create_on_request(
     context: &NodeContext,
     nodes: u32,
@@ -29,7 +28,7 @@ pub(crate) async fn create_on_request(
     }
     check_founders(context, nodes)?;
     let clock = context.clock();
-    context.progress().grant(FoundingPermit { nodes, until: clock.monotonic() + PERMIT_TIME });
+    let _permit = context.progress().grant(FoundingPermit { nodes });
     let next_attempt = async {
         // The attempt in progress may have begun without the permit.
         for _ in 0..2 {
@@ -68,7 +67,7 @@ fn check_founders(context: &NodeContext, nodes: u32) -> Result<(), v1::Error> {
 /// Returns the reason why a node with a list of peers must not found a cluster now; `None` if it has a permit or needs
 /// none.
 pub(super) fn why_not_found(context: &NodeContext) -> Option<String> {
-    let has_permit = context.progress().permit(context.clock().monotonic()).is_some();
+    let has_permit = context.progress().permit().is_some();
     if !context.config().bootstrap.needs_permit || has_permit {
         return None;
     }

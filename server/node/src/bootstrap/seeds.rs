@@ -7,10 +7,12 @@
 //!
 //! # Invariant
 //! A permit names the founders by their count: they are the nodes 1 to that number. Two nodes that get the same permit
-//! therefore create the same cluster. They do so only once all seeds answer, because a silent one may have a cluster.
+//! therefore create the same cluster. They do so only once all seeds answer, because a silent one may have a cluster,
+//! and only if no member of a cluster has called.
 
 use std::collections::BTreeMap;
 
+use futures_util::FutureExt as _;
 use quipu_formats::peer::Introduction;
 use quipu_protocol::{Incarnation, NodeId};
 
@@ -62,16 +64,31 @@ pub(super) async fn ask(context: &NodeContext, name: &str, round: u64) -> Inquir
             answers.push(Answer { address, from });
         }
     }
-    let permit = context.progress().permit(context.clock().monotonic());
-    let decision = match (decide_among_members(&me, &answers, round), permit, possible_member(&reached, &silent)) {
-        (Some(decision), ..) => decision,
-        (None, None, _) => wait(why_no_member(name, &answers, &failures)),
-        (None, Some(_), Some(address)) => wait(format!(
-            "{address} does not answer, and may have a cluster already: start that node, or remove it from {name}"
-        )),
-        (None, Some(permit), None) => found(&me, &answers, permit.nodes),
+    let permit = context.progress().permit();
+    let decision = match (decide_among_members(&me, &answers, round), permit) {
+        (Some(decision), _) => decision,
+        (None, None) => wait(why_no_member(name, &answers, &failures)),
+        (None, Some(permit)) => match sign_of_a_cluster(context, name, &reached, &silent) {
+            Some(sign) => wait(sign),
+            None => found(&me, &answers, permit.nodes),
+        },
     };
     Inquiry { decision, failures }
+}
+
+/// Describes a reason to believe that the cluster exists already, although no seed has named it.
+fn sign_of_a_cluster(context: &NodeContext, name: &str, reached: &[String], silent: &[String]) -> Option<String> {
+    let caller = context.peers().first_caller().now_or_never();
+    if let Some(Introduction { node, address, .. }) = caller {
+        return Some(format!(
+            "node {node} at {address} has a cluster already, and expects this node: add it to {name}. If that cluster \
+             is gone for good, restart this node"
+        ));
+    }
+    let address = possible_member(reached, silent)?;
+    Some(format!(
+        "{address} does not answer, and may have a cluster already: start that node, or remove it from {name}"
+    ))
 }
 
 /// Returns a silent address at which a member of a cluster may be.

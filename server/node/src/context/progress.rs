@@ -1,7 +1,5 @@
 //! Progress of a node's start, and the reason for its end.
 
-use std::time::Duration;
-
 use parking_lot::Mutex;
 use quipu_protocol::NodeId;
 use tokio::sync::watch;
@@ -17,7 +15,8 @@ pub(crate) struct Progress {
     foreign_peers: watch::Sender<Option<String>>,
     /// The reason why a node without a cluster still waits.
     no_cluster: watch::Sender<Option<String>>,
-    permit: Mutex<Option<FoundingPermit>>,
+    /// The valid permits: one for each request in progress, and those that were granted for good.
+    permits: Mutex<Vec<FoundingPermit>>,
 }
 
 /// An operator's permission to create a cluster. It is kept only in memory, so that no later start can use it.
@@ -25,8 +24,21 @@ pub(crate) struct Progress {
 pub(crate) struct FoundingPermit {
     /// For a node with an address to join: the nodes 1 to this number are the founders. Otherwise 0.
     pub(crate) nodes: u32,
-    /// Monotonic time at which the permit ends.
-    pub(crate) until: Duration,
+}
+
+/// Keeps a [`FoundingPermit`] valid until it is dropped.
+pub(crate) struct GrantedPermit<'a> {
+    progress: &'a Progress,
+    permit: FoundingPermit,
+}
+
+impl Drop for GrantedPermit<'_> {
+    fn drop(&mut self) {
+        let mut permits = self.progress.permits.lock();
+        if let Some(position) = permits.iter().position(|permit| *permit == self.permit) {
+            permits.remove(position);
+        }
+    }
 }
 
 /// Stage of a node's life.
@@ -47,7 +59,7 @@ impl Progress {
             stage: watch::Sender::default(),
             foreign_peers: watch::Sender::default(),
             no_cluster: watch::Sender::default(),
-            permit: Mutex::default(),
+            permits: Mutex::default(),
         }
     }
 
@@ -78,13 +90,18 @@ impl Progress {
         let _ = self.no_cluster.subscribe().changed().await;
     }
 
-    pub(crate) fn grant(&self, permit: FoundingPermit) {
-        *self.permit.lock() = Some(permit);
+    pub(crate) fn grant(&self, permit: FoundingPermit) -> GrantedPermit<'_> {
+        self.permits.lock().push(permit);
+        GrantedPermit { progress: self, permit }
     }
 
-    /// Returns the permit to create a cluster, if one is valid at the monotonic time `now`.
-    pub(crate) fn permit(&self, now: Duration) -> Option<FoundingPermit> {
-        self.permit.lock().filter(|permit| now < permit.until)
+    pub(crate) fn grant_for_good(&self, permit: FoundingPermit) {
+        self.permits.lock().push(permit);
+    }
+
+    /// Returns the newest permit to create a cluster, if there is one.
+    pub(crate) fn permit(&self) -> Option<FoundingPermit> {
+        self.permits.lock().last().copied()
     }
 
     /// Logs `fatal`, and records it as the reason for the node's end unless there is an earlier one.

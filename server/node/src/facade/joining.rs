@@ -1,7 +1,5 @@
 //! Decisions of an operator about nodes with an empty data directory.
 
-use std::time::Duration;
-
 use quipu_protocol::{Incarnation, NodeId, v1};
 
 use super::RaftNode;
@@ -22,7 +20,7 @@ impl RaftNode {
     /// Permits this node to create a cluster with the peers that it lists, for as long as it runs.
     pub fn permit_founding(&self) {
         if self.parts.context.config().bootstrap.join.is_none() {
-            self.parts.context.progress().grant(FoundingPermit { nodes: 0, until: Duration::MAX });
+            self.parts.context.progress().grant_for_good(FoundingPermit { nodes: 0 });
         }
     }
 

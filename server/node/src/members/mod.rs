@@ -187,7 +187,7 @@ impl Members {
     /// Adds a node to the cluster, through the catalog's leader.
     pub(crate) async fn add_node(&self, from: Introduction) -> Result<Joined, Refusal> {
         let cluster = self.context.peers().cluster();
-        let cluster = cluster.ok_or_else(|| refusal(Reason::NotNow, "this node has no cluster yet"))?;
+        let cluster = cluster.ok_or_else(|| refusal(Reason::NoCluster, "this node has no cluster yet"))?;
         if from.cluster_id != 0 && from.cluster_id != cluster.get() {
             let message = format!("node {} belongs to another cluster, {}", from.node, ClusterId::new(from.cluster_id));
             return Err(refusal(Reason::OtherCluster, message));

@@ -157,7 +157,7 @@ pub mod refusal {
         /// The caller's disk is older than one that its node number has used since: it was
         /// replaced, or restored from an old image.
         OlderDisk = 2,
-        /// The answering node has no cluster yet, or cannot reach a majority of it.
+        /// The answering node cannot reach a majority of its cluster.
         NotNow = 3,
         /// The message is malformed, or meant for another node.
         Malformed = 4,
@@ -175,6 +175,8 @@ pub mod refusal {
         LossNotConfirmed = 9,
         /// The caller was removed, and has emptied its disk. An operator has to resume it.
         NotResumed = 10,
+        /// The answering node has no cluster yet. It may be a stranger that has taken over the address.
+        NoCluster = 11,
     }
     impl Reason {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -195,6 +197,7 @@ pub mod refusal {
                 Self::DiskInUse => "REASON_DISK_IN_USE",
                 Self::LossNotConfirmed => "REASON_LOSS_NOT_CONFIRMED",
                 Self::NotResumed => "REASON_NOT_RESUMED",
+                Self::NoCluster => "REASON_NO_CLUSTER",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -212,6 +215,7 @@ pub mod refusal {
                 "REASON_DISK_IN_USE" => Some(Self::DiskInUse),
                 "REASON_LOSS_NOT_CONFIRMED" => Some(Self::LossNotConfirmed),
                 "REASON_NOT_RESUMED" => Some(Self::NotResumed),
+                "REASON_NO_CLUSTER" => Some(Self::NoCluster),
                 _ => None,
             }
         }
