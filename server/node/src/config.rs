@@ -20,8 +20,6 @@ pub struct NodeConfig {
     pub node: NodeId,
     /// Address at which peers and clients reach the node, `host:port`.
     pub address: String,
-    /// Number of cores that the node may use. Its rate of copies beside appends follows it.
-    pub cores: u64,
     /// Options for finding and reaching the cluster.
     pub bootstrap: BootstrapOptions,
     /// Timing and limits of Raft groups.
@@ -71,6 +69,8 @@ pub struct BootstrapOptions {
     pub relays_connections: bool,
     /// Largest total size of the requests that wait to be sent to one peer, in bytes.
     pub link_queue_bytes: u64,
+    /// Number of cores that the node may use. Its rate of copies to peers beside appends follows it.
+    pub cores: u64,
 }
 
 /// Limits of sleeping and waking logs.
@@ -141,7 +141,7 @@ pub struct ProcessInfo {
 }
 
 impl NodeConfig {
-    /// Default of [`cores`](Self::cores).
+    /// Default of [`BootstrapOptions::cores`].
     pub const DEFAULT_CORES: u64 = 4;
 
     /// Default time without requests after which a log sleeps.
@@ -170,7 +170,6 @@ impl NodeConfig {
         Self {
             node,
             address: address.into(),
-            cores: Self::DEFAULT_CORES,
             bootstrap: BootstrapOptions {
                 peers: BTreeMap::new(),
                 join: None,
@@ -181,6 +180,7 @@ impl NodeConfig {
                 needs_permit: false,
                 relays_connections: true,
                 link_queue_bytes: Self::LINK_QUEUE_BYTES,
+                cores: Self::DEFAULT_CORES,
             },
             group: GroupOptions::default(),
             log: LogOptions::default(),

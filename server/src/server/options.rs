@@ -15,7 +15,6 @@ pub(super) fn node_config(config: &ServerConfig) -> NodeConfig {
     // The upper bounds of these settings are far below `u32::MAX`.
     let count = |setting: u64| usize::try_from(setting).unwrap_or(usize::MAX);
     NodeConfig {
-        cores: settings.cores,
         bootstrap: BootstrapOptions {
             peers: config.peers().clone(),
             join: config.join().map(ToOwned::to_owned),
@@ -26,6 +25,7 @@ pub(super) fn node_config(config: &ServerConfig) -> NodeConfig {
             needs_permit: settings.explicit_founding == 1,
             relays_connections: settings.relay_connections == 1,
             link_queue_bytes: settings.link_queue_bytes,
+            cores: settings.cores,
         },
         group: group_options(settings),
         log: log_options(settings),

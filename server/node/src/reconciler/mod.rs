@@ -154,7 +154,7 @@ impl Reconciler {
         }
         self.update_nodes(catalog);
         let policy = catalog.view(Catalog::policy);
-        let cores = self.context.config().cores;
+        let cores = self.context.config().bootstrap.cores;
         let busy_rate = policy.busy_copy_rate_per_core.map(|rate| rate.saturating_mul(cores));
         self.context.peers().copy_pace().set_rates(catalog.view(Catalog::copy_rate), busy_rate);
         // The staleness is read before the catalog. The catalog is then at least as new as the staleness claims.
