@@ -123,8 +123,8 @@ pub(crate) struct Sleeper {
     pub(crate) was_interrupted: bool,
     /// True if a trim is due, and another replica was given time to propose it.
     pub(crate) is_trim_overdue: bool,
-    /// True once a check has found that the replica's saved state covers all its entries.
-    pub(crate) is_applied: bool,
+    /// Known after the first check.
+    pub(crate) saved: SavedState,
     /// Size of the replica's readable batches in the journal. Known after the first check.
     pub(crate) record_bytes: u64,
     /// The replica's range. Known after the first check, or the first read.
@@ -133,6 +133,15 @@ pub(crate) struct Sleeper {
     check_at: Option<Duration>,
     /// Known after the first check.
     usage: SleepingUsage,
+}
+
+/// What the saved state of a sleeping replica proves about its entries.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct SavedState {
+    /// True if the state covers all entries of the replica.
+    pub(crate) is_applied: bool,
+    /// True if, in addition, the replica is the only voter of its log. No other replica can then have newer entries.
+    pub(crate) is_only_voter: bool,
 }
 
 /// Disk space of a sleeping replica.

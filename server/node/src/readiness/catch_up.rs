@@ -59,7 +59,8 @@ impl Readiness {
 
     /// Checks one page of returning replicas.
     ///
-    /// 1. A replica whose leader has recently confirmed that it is up to date needs no comparison.
+    /// 1. A replica whose leader has recently confirmed that it is up to date needs no comparison. Nor does the only
+    ///    voter of a log, as after a recovery.
     /// 2. For the rest, each other node is asked once which of its replicas have newer entries.
     /// 3. A replica that lacks no entries stops returning, once it has applied them.
     async fn check_returning(&self, groups: &[LogId], targets: &mut Targets) {
@@ -76,7 +77,8 @@ impl Readiness {
             if !runs_or_sleeps(self.table.state(key).as_ref()) {
                 continue;
             }
-            if self.had_majority_within(group, self.context.config().group.election_max) {
+            let is_only_voter = self.table.lock().sleeper(group).is_some_and(|sleeper| sleeper.saved.is_only_voter);
+            if is_only_voter || self.had_majority_within(group, self.context.config().group.election_max) {
                 self.end_absence_if_applied(key, targets, 0);
                 continue;
             }
@@ -132,7 +134,7 @@ impl Readiness {
             Some(RunState::Coordinator(replica)) => {
                 reaches_target(replica.group().known_commit(), replica.group().status())
             }
-            _ => self.table.lock().sleeper(key.group).is_some_and(|sleeper| sleeper.is_applied),
+            _ => self.table.lock().sleeper(key.group).is_some_and(|sleeper| sleeper.saved.is_applied),
         }
     }
 

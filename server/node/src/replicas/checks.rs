@@ -13,7 +13,7 @@ use quipu_storage::journal::ReplicaKey;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{Cause, Replicas};
-use crate::table::{NextCheck, SleepId, Sleeper, SleepingRange};
+use crate::table::{NextCheck, SavedState, SleepId, Sleeper, SleepingRange};
 
 /// Time by which each sleeping replica lengthens the pause before a postponed check. This bounds
 /// the rate of such checks.
@@ -54,8 +54,7 @@ struct Findings {
     range: Option<SleepingRange>,
     /// True if the log has cursors, and this replica was its last leader.
     reports_cursors: bool,
-    /// True if the saved state includes all entries of the replica.
-    is_applied: bool,
+    saved: SavedState,
     /// True if the replica is a settled voter.
     votes: bool,
 }
@@ -174,7 +173,7 @@ impl Replicas {
         let can_elect = !lacks_majority && !logs.lost.contains_key(&key.group);
         let Some(sleeper) = logs.sleeper(key.group) else { return };
         sleeper.record_bytes = findings.record_bytes;
-        sleeper.is_applied = findings.is_applied;
+        sleeper.saved = findings.saved;
         sleeper.range = findings.range;
         let was_interrupted = sleeper.was_interrupted;
 
@@ -209,19 +208,23 @@ impl Replicas {
                 record_bytes: 0,
                 range: None,
                 reports_cursors: false,
-                is_applied: last.is_none(),
+                saved: SavedState { is_applied: last.is_none(), is_only_voter: false },
                 votes: false,
             };
         };
         let was_leader = self.catalog.last_leader(key, log).is_some_and(|place| place.replica == key.replica);
+        let is_applied = last.is_none() || view.applied() == last;
+        let membership = view.membership();
+        let votes = membership.is_settled_voter(key.replica);
+        let voters = membership.voters.iter().flatten().count();
         Findings {
             work: self.work_of(&view, log),
             disk_usage: view.disk_usage().ok(),
             record_bytes: view.record_bytes(),
             range: Some(self.range_of(&view, log)),
             reports_cursors: was_leader && view.local_cursors(|cursors| cursors.totals().count > 0),
-            is_applied: last.is_none() || view.applied() == last,
-            votes: view.membership().is_settled_voter(key.replica),
+            saved: SavedState { is_applied, is_only_voter: is_applied && votes && voters == 1 },
+            votes,
         }
     }
 

@@ -1,4 +1,7 @@
 //! Idle logs sleep, and wake up only for work.
+//!
+//! The clock is paused. On a busy machine, real timeouts cause elections, whose messages wake logs that these tests
+//! expect to sleep.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -49,9 +52,9 @@ async fn read(handle: &mut LogReader) -> Vec<String> {
     chunk.batches.into_iter().flat_map(|batch| values(&batch.into_bytes())).collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn request_to_any_node_has_the_last_leader_elected_in_the_next_term() {
-    let cluster = sleeping(Cluster::new(3).with_stable_leaders(), 1).await;
+    let cluster = sleeping(Cluster::on_paused_clock(3).with_stable_leaders(), 1).await;
     let (name, leader) = (log_name("log-0"), cluster.leader("log-0").await.1.key().replica);
     for node in cluster.ids() {
         all_sleep(&cluster, 1).await;
@@ -65,18 +68,18 @@ async fn request_to_any_node_has_the_last_leader_elected_in_the_next_term() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn node_that_shuts_down_is_not_elected_by_a_log_that_wakes_up() {
-    let cluster = sleeping(Cluster::new(3).with_stable_leaders(), 1).await;
+    let cluster = sleeping(Cluster::on_paused_clock(3).with_stable_leaders(), 1).await;
     let (leaving, _) = cluster.leader("log-0").await;
     all_sleep(&cluster, 1).await;
     cluster.node(leaving).leadership().leave().await;
     assert_ne!(cluster.leader("log-0").await.0, leaving);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn local_reads_descriptions_and_metrics_wake_nothing() {
-    let cluster = sleeping(Cluster::new(3).with_stable_leaders(), 1).await;
+    let cluster = sleeping(Cluster::on_paused_clock(3).with_stable_leaders(), 1).await;
     let before = wake_ups(&cluster);
     for (id, node) in cluster.running() {
         let mut handle = local(&cluster, id).await;
@@ -93,9 +96,9 @@ async fn local_reads_descriptions_and_metrics_wake_nothing() {
     assert_eq!(wake_ups(&cluster), before);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn waiting_reader_follows_its_log_through_sleeps() {
-    let cluster = sleeping(Cluster::new(3), 1).await;
+    let cluster = sleeping(Cluster::on_paused_clock(3), 1).await;
     let mut handle = local(&cluster, 2).await;
     let mut third = pin!(handle.wait_past(Offset::new(2)));
     let second = async {
@@ -110,9 +113,9 @@ async fn waiting_reader_follows_its_log_through_sleeps() {
     assert_eq!(cluster.within("the reader gets the record", third).await, Ok(()));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn deletion_of_a_sleeping_log_ends_its_readers() {
-    let cluster = sleeping(Cluster::new(3), 1).await;
+    let cluster = sleeping(Cluster::on_paused_clock(3), 1).await;
     let mut handle = local(&cluster, 2).await;
     let key = handle.view().key();
     let mut next = pin!(handle.wait_past(Offset::new(5)));
@@ -123,9 +126,9 @@ async fn deletion_of_a_sleeping_log_ends_its_readers() {
     cluster.eventually("its entries are gone", async || journal.replica(key).is_none().then_some(())).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn reader_that_needs_an_age_keeps_the_log_awake_from_any_replica() {
-    let cluster = sleeping(Cluster::new(3).with_stable_leaders(), 2).await;
+    let cluster = sleeping(Cluster::on_paused_clock(3).with_stable_leaders(), 2).await;
     for node in cluster.ids() {
         let mut handle = local(&cluster, node).await;
         assert_eq!(handle.staleness().as_of, None);
@@ -140,9 +143,9 @@ async fn reader_that_needs_an_age_keeps_the_log_awake_from_any_replica() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn returning_node_wakes_only_the_logs_that_have_changed() {
-    let mut cluster = sleeping(Cluster::new(3), 12).await;
+    let mut cluster = sleeping(Cluster::on_paused_clock(3), 12).await;
     cluster.node(3).shutdown().await;
     cluster.kill(3);
     let before = cluster.node(1).sleeping_replicas();
@@ -160,9 +163,9 @@ async fn returning_node_wakes_only_the_logs_that_have_changed() {
     assert_eq!(after.iter().filter(|replica| !before.contains(replica)).count(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn replica_that_was_cut_off_catches_up_without_a_request() {
-    let mut cluster = sleeping(Cluster::new(3), 1).await;
+    let mut cluster = sleeping(Cluster::on_paused_clock(3), 1).await;
     let name = log_name("log-0");
     [1, 2].into_iter().for_each(|node| cluster.wires.cut_between(&address(node), &address(3)));
     let appended = async || {
@@ -184,9 +187,9 @@ async fn replica_that_was_cut_off_catches_up_without_a_request() {
     assert_eq!(read(&mut local(&cluster, 3).await).await, ["first", "second"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn waiting_reader_wakes_a_replica_that_is_behind_before_its_turn() {
-    let mut cluster = sleeping(Cluster::new(3), 1).await;
+    let mut cluster = sleeping(Cluster::on_paused_clock(3), 1).await;
     cluster.node(3).shutdown().await;
     cluster.kill(3);
     cluster.append("log-0", "second").await;
@@ -199,15 +202,21 @@ async fn waiting_reader_wakes_a_replica_that_is_behind_before_its_turn() {
     assert_eq!(cluster.within("the reader gets the record", handle.wait_past(Offset::new(1))).await, Ok(()));
 }
 
-#[tokio::test]
-async fn due_trims_without_a_majority_leave_the_queue_of_wake_ups_empty() {
-    const LOGS: usize = 4 * Cluster::BACKGROUND_WAKE_UPS;
-    let mut cluster = sleeping(Cluster::new(3), LOGS).await;
-    let change = LogAlteration { retention_ms: Some(Some(8_000)), ..LogAlteration::default() };
-    let names: Vec<_> = (0..LOGS).map(|number| log_name(&format!("log-{number}"))).collect();
+/// Makes the records of all sleeping logs expire after this time.
+async fn expire_after(cluster: &Cluster, logs: usize, retention: Duration) {
+    let change = LogAlteration { retention_ms: Some(Some(1_000 * retention.as_secs())), ..LogAlteration::default() };
+    let names: Vec<_> = (0..logs).map(|number| log_name(&format!("log-{number}"))).collect();
     for altered in join_all(names.iter().map(|name| cluster.node(1).alter_log(name, None, change))).await {
         altered.expect("it is altered");
     }
+    all_sleep(cluster, logs).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn due_trims_without_a_majority_leave_the_queue_of_wake_ups_empty() {
+    const LOGS: usize = 4 * Cluster::BACKGROUND_WAKE_UPS;
+    let mut cluster = sleeping(Cluster::on_paused_clock(3), LOGS).await;
+    expire_after(&cluster, LOGS, Duration::from_secs(8)).await;
     cluster.kill(2);
     cluster.kill(3);
     let (node, before) = (cluster.node(1), wake_ups(&cluster));
@@ -218,18 +227,33 @@ async fn due_trims_without_a_majority_leave_the_queue_of_wake_ups_empty() {
     cluster.eventually("trims are due, and the queue is empty all the same", rests).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
+async fn due_trims_wake_nothing_once_another_log_has_missed_its_majority() {
+    const LOGS: usize = 4;
+    const RETENTION: Duration = Duration::from_secs(30);
+    let mut cluster = sleeping(Cluster::on_paused_clock(3), LOGS).await;
+    expire_after(&cluster, LOGS, RETENTION).await;
+    cluster.leader("log-0").await;
+    cluster.kill(2);
+    cluster.kill(3);
+    let before = wake_ups(&cluster);
+    tokio::time::sleep(2 * RETENTION).await;
+    assert_eq!(wake_ups(&cluster), before);
+    assert_eq!(cluster.node(1).sleeping_count(), LOGS);
+}
+
+#[tokio::test(start_paused = true)]
 async fn isolated_replica_does_not_confirm_its_end_and_falls_asleep_again() {
-    let cluster = sleeping(Cluster::new(3), 1).await;
+    let cluster = sleeping(Cluster::on_paused_clock(3), 1).await;
     cluster.wires.cut(&address(3));
     assert!(local(&cluster, 3).await.confirm_newest().await.is_err());
     all_sleep(&cluster, 1).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn new_disk_gets_sleeping_logs_a_few_at_a_time() {
     const LOGS: usize = 6 * Cluster::BACKGROUND_WAKE_UPS;
-    let mut cluster = sleeping(Cluster::new(3), LOGS).await;
+    let mut cluster = sleeping(Cluster::on_paused_clock(3), LOGS).await;
     cluster.wipe(3);
     cluster.start(3).await;
     cluster.ready(3).await;
@@ -246,9 +270,9 @@ async fn new_disk_gets_sleeping_logs_a_few_at_a_time() {
     assert_eq!(read(&mut local(&cluster, 3).await).await, ["first"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn sleeping_log_is_trimmed_even_without_its_last_leader() {
-    let mut cluster = sleeping(Cluster::new(3), 1).await;
+    let mut cluster = sleeping(Cluster::on_paused_clock(3), 1).await;
     let (leader, _) = cluster.leader("log-0").await;
     all_sleep(&cluster, 1).await;
     cluster.kill(leader);
@@ -260,9 +284,9 @@ async fn sleeping_log_is_trimmed_even_without_its_last_leader() {
     all_sleep(&cluster, 1).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn recovery_keeps_logs_that_were_never_used() {
-    let mut cluster = Cluster::new(1).found().await;
+    let mut cluster = Cluster::on_paused_clock(1).found().await;
     for number in 0..70 {
         cluster.create(1, &format!("log-{number}"), LogConfig::default()).await;
     }
@@ -271,4 +295,18 @@ async fn recovery_keeps_logs_that_were_never_used() {
     cluster.kill(1);
     let recovered = cluster.recover_from(1).await.expect("it is recovered");
     assert_eq!(recovered.logs.iter().filter(|log| log.survived.is_some()).count(), 70);
+}
+
+#[tokio::test(start_paused = true)]
+async fn sleeping_logs_of_a_recovered_node_are_present_before_other_nodes_join() {
+    let mut cluster = sleeping(Cluster::on_paused_clock(3), 2).await;
+    for node in cluster.ids() {
+        cluster.node(node).shutdown().await;
+        cluster.kill(node);
+    }
+    cluster.recover_from(1).await.expect("it is recovered");
+    cluster.start(1).await;
+    cluster.ready(1).await;
+    let is_present = async || (!cluster.node(1).readiness().has_absent_replicas()).then_some(());
+    cluster.eventually("no replica is absent", is_present).await;
 }
