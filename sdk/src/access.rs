@@ -287,7 +287,7 @@ impl Access {
     }
 
     /// Makes the nodes refuse all certificates with `key`, and close their connections. Cannot be undone. A key that
-    /// several nodes are using is refused.
+    /// several nodes are using is refused, and so is the key in use of a certificate for all nodes.
     pub async fn revoke_key(&self, key: KeyId) -> Result<bool, AccessError> {
         let request = v1::RevokeKeyRequest { request_id: self.cluster.request_id(), key_id: key.to_bytes() };
         self.change(request, |mut client, request| async move { client.revoke_key(request).await }).await

@@ -20,6 +20,10 @@ pub struct ClientConfig {
     /// Addresses (`host:port`) of some of the cluster's nodes. One that answers is enough: it names
     /// the others.
     pub bootstrap: Vec<String>,
+    /// The `cluster_name` of the nodes. A node with another name, or with none, refuses all requests. So a stale address
+    /// cannot lead a new client to another cluster. The client tries again until `retry_timeout`, since the address may
+    /// soon be corrected. Default: none; the client uses the cluster that answers first.
+    pub cluster_name: Option<String>,
     /// Timeout of one attempt of a request. Default: 5 s, at least 1 ms.
     pub request_timeout: Duration,
     /// Time limit for all attempts of an operation. Default: 30 s. It does not apply to a reader that
@@ -46,6 +50,7 @@ pub struct ClientConfig {
 
 setters!(ClientConfig {
     bootstrap: Vec<String>,
+    cluster_name: impl Into<Option<String>>,
     request_timeout: Duration,
     retry_timeout: Duration,
     retry_backoff: Duration,
@@ -60,6 +65,7 @@ impl ClientConfig {
     pub fn new(bootstrap: impl IntoIterator<Item = impl Into<String>>) -> Self {
         Self {
             bootstrap: bootstrap.into_iter().map(Into::into).collect(),
+            cluster_name: None,
             request_timeout: Duration::from_secs(5),
             retry_timeout: Duration::from_secs(30),
             retry_backoff: Duration::from_millis(20),
@@ -332,6 +338,12 @@ pub enum ConfigError {
     /// There is no address to start from.
     #[error("bootstrap is empty: name the address of at least one node, such as 127.0.0.1:7001")]
     NoBootstrap,
+    /// No cluster can have this name.
+    #[error("invalid cluster name {name:?}: expected 1 to 253 letters, digits, dots, hyphens and underscores")]
+    BadClusterName {
+        /// Value of `cluster_name`.
+        name: String,
+    },
     /// A secret would be sent without encryption.
     #[error("a login needs TLS: create the environment with the cluster's CA certificate")]
     LoginWithoutTls,

@@ -133,8 +133,8 @@ pub use moves::{
     Move, NodeBalance, NodeLoad, NodePhase, NodePlacement, PlacementPolicy, RebalanceGoal, RebalancePlan, RebalanceStep,
 };
 pub use nodes::{
-    ClusterStatus, Detour, DiskAccount, Founding, GroupProblem, GroupProblems, JournalCounters, LogFilterChange,
-    LowSpace, NodeSecurity, NodeState, NodeStatus, Probation, ServiceCounters, WaitingNode,
+    ClusterStatus, Detour, DiskAccount, ForeignCaller, Founding, GroupProblem, GroupProblems, JournalCounters,
+    LogFilterChange, LowSpace, NodeSecurity, NodeState, NodeStatus, Probation, ServiceCounters, WaitingNode,
 };
 pub use partitioner::partition_for_key;
 pub use placement::{DiskLoss, Placement, PlacementDescription, StopCheck};

@@ -111,6 +111,20 @@ pub struct NodeStatus {
     pub detours: Vec<Detour>,
     /// Set while it leaves its leaderships to other nodes, because it keeps failing.
     pub probation: Option<Probation>,
+    /// Set if a node of another cluster has called it as a peer in the last 10 seconds.
+    pub foreign_caller: Option<ForeignCaller>,
+}
+
+/// A node of another cluster with the same `cluster_name`, or likewise without one.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ForeignCaller {
+    /// Its id.
+    pub node: NodeId,
+    /// Its cluster.
+    pub cluster: ClusterId,
+    /// Its address, `host:port`.
+    pub address: String,
 }
 
 /// The time for which a node that keeps failing leads only what no other node can lead.
@@ -133,6 +147,8 @@ pub struct NodeSecurity {
     pub authority_expires_at: Timestamp,
     /// Key of its certificate.
     pub key: Option<KeyId>,
+    /// True if that key is revoked, so that peers refuse the node's new connections.
+    pub is_key_revoked: bool,
     /// True if it also accepts connections without TLS.
     pub allows_plaintext: bool,
     /// Number of connections to the node that do not use TLS.

@@ -50,6 +50,11 @@ securityContext:
   capabilities: { drop: [ALL] }
 {{- end }}
 
+{{/* The name by which nodes and commands recognize this cluster, should an address be stale. */}}
+{{- define "quipu.clusterName" -}}
+{{ .Values.settings.cluster_name | default (print .Release.Name "." .Release.Namespace) }}
+{{- end }}
+
 {{/* A container that runs `quipu` with .args as the administrator. It may have further .env and .mounts. */}}
 {{- define "quipu.command" -}}
 {{ include "quipu.container" .root }}
@@ -57,6 +62,7 @@ args: {{ toJson .args }}
 resources: { requests: { cpu: 50m, memory: 64Mi } }
 env:
   - { name: QUIPU_BOOTSTRAP, value: "{{ .root.Release.Name }}:7001" }
+  - { name: QUIPU_CLUSTER_NAME, value: {{ include "quipu.clusterName" .root | quote }} }
   {{- if .root.Values.tls.enabled }}
   - { name: QUIPU_CERTS, value: /certs }
   {{- end }}
@@ -88,7 +94,7 @@ emptyDir: {}
 {{- $kafka = dict "listen" (append $kafka.listen "OUTSIDE://0.0.0.0:9094") "advertise" (print "OUTSIDE://" .) }}
 {{- end }}
 {{- $config := dict "advertise" (print "{hostname}." $domain ":7001") "join" (print $domain ":7001") "kafka" $kafka }}
-{{- $_ := set $config "cluster_name" (print .Release.Name "." .Release.Namespace) }}
+{{- $_ := set $config "cluster_name" (include "quipu.clusterName" .) }}
 {{- $_ := set $config "raft" (dict "rejoin_after_removal" true) }}
 {{- $_ := set $config "security" (ternary (dict "certs_dir" "/certs") (dict "insecure" true) .Values.tls.enabled) }}
 {{- $service := print .Release.Name "." .Release.Namespace ".svc" }}

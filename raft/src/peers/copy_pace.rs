@@ -84,6 +84,11 @@ impl CopyPace {
         self.has_receivers.store(true, Ordering::Relaxed);
     }
 
+    /// Returns true if any node has received a part of a copy within the last second.
+    pub fn is_copying(&self, now: Duration) -> bool {
+        self.state.lock().receivers.values().any(|sent_at| now < *sent_at + BUSY_FOR)
+    }
+
     /// Returns true if `node` has received a part of a copy within the last second.
     pub(crate) fn is_copying_to(&self, node: NodeId, clock: &dyn Clock) -> bool {
         if !self.has_receivers.load(Ordering::Relaxed) {

@@ -26,6 +26,7 @@
 pub mod bounds;
 mod copy_pace;
 mod disk_history;
+mod foreign_caller;
 mod framing;
 pub mod heartbeats;
 mod inbound;
@@ -59,6 +60,7 @@ use bounds::{
 use copy_pace::CopyPace;
 pub use copy_pace::{CopiedPart, OVERHEAD_BYTES};
 use disk_history::{DiskHistory, LostCommits};
+use foreign_caller::LastForeignCaller;
 use framing::readings::ReportedClocks;
 use inbound::load;
 use outbound::link::Link;
@@ -124,6 +126,7 @@ pub struct Peers {
     disk_refused: watch::Sender<Option<(NodeId, Refusal)>>,
     /// The first member of any cluster that called this node before it had joined one.
     first_caller: SetOnce<Introduction>,
+    foreign_caller: LastForeignCaller,
 }
 
 impl Peers {
@@ -165,6 +168,7 @@ impl Peers {
             is_closed: watch::channel(false).0,
             disk_refused: watch::channel(None).0,
             first_caller: SetOnce::new(),
+            foreign_caller: LastForeignCaller::default(),
             links: Mutex::default(),
             channels: Mutex::default(),
         })
@@ -293,13 +297,17 @@ impl Peers {
 
     /// Admits a node of this cluster that runs on its newest disk.
     pub fn admit(&self, from: &Introduction) -> Result<DiskReports, Refusal> {
+        let is_member_with_this_name = || from.cluster_id != 0 && from.cluster_name == self.me.read().cluster_name;
         let Some(cluster) = self.cluster() else {
-            if from.cluster_id != 0 && from.cluster_name == self.me().cluster_name {
+            if is_member_with_this_name() {
                 let _ = self.first_caller.set(from.clone());
             }
             return Err(refusal(Reason::NoCluster, "this node has no cluster yet"));
         };
         let now = self.environment.clock.monotonic();
+        if from.cluster_id != cluster.get() && is_member_with_this_name() {
+            self.foreign_caller.record(from, now);
+        }
         let reports = self.disk_history.lock().admit(from, cluster, now)?;
         // The newest start of a node has its newest address.
         if NodeId::new(from.node) != self.node() && !from.address.is_empty() {
@@ -312,6 +320,12 @@ impl Peers {
     /// cluster do not count.
     pub async fn first_caller(&self) -> Introduction {
         self.first_caller.wait().await.clone()
+    }
+
+    /// Returns a member of another cluster that has lately called this node as one of its peers. Callers with another
+    /// name for their cluster do not count.
+    pub fn foreign_caller(&self) -> Option<quipu_protocol::v1::ForeignCaller> {
+        self.foreign_caller.as_of(self.environment.clock.monotonic())
     }
 
     /// Checks the disk of a node that claims to belong to this cluster. Introductions from

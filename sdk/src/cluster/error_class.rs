@@ -54,7 +54,8 @@ impl Failure {
         match self.attempt {
             FailedAttempt::Unreachable { address, source } if self.maybe_done => {
                 let why = format!(
-                    "{source}; is this where a node serves clients? Its HTTP port (metrics, health) is another one"
+                    "{source}; is this where a node serves clients? Its HTTP port (metrics, health) is another one, \
+                     and so is its port for Kafka's clients"
                 );
                 Self { attempt: not_reached(&address, why), ..self }
             }
@@ -113,16 +114,7 @@ pub(crate) fn of_error(address: &str, error: v1::Error) -> Failure {
         Retry::OtherReplica => ErrorClass::NoReplica { refusal: refusal(error), others },
         Retry::OtherNode => match error.kind {
             Some(Kind::UnknownLog(_)) => ErrorClass::UnknownLog(refusal(error)),
-            Some(Kind::OtherCluster(v1::OtherCluster { cluster_id, expected, is_recovered })) => {
-                let expected = ClusterId::new(expected);
-                let found = ClusterId::new(cluster_id);
-                let address = address.to_owned();
-                ErrorClass::OtherCluster(Box::new(if is_recovered {
-                    ClusterMismatch::Recovered { address, expected, found }
-                } else {
-                    ClusterMismatch::Moved { address, expected, found }
-                }))
-            }
+            Some(Kind::OtherCluster(other)) => ErrorClass::OtherCluster(Box::new(mismatch(address, other))),
             _ => ErrorClass::OtherNode,
         },
         Retry::Later => ErrorClass::Later(match error.kind {
@@ -132,6 +124,21 @@ pub(crate) fn of_error(address: &str, error: v1::Error) -> Failure {
         Retry::Never => ErrorClass::Permanent(refusal(error)),
     };
     Failure { class, attempt, maybe_done }
+}
+
+/// Describes the cluster of the node at `address`, which has refused a call for another one.
+fn mismatch(address: &str, other: v1::OtherCluster) -> ClusterMismatch {
+    if let Some(name) = other.name {
+        return ClusterMismatch::Named { address: address.into(), found: name.into() };
+    }
+    let address = address.to_owned();
+    let expected = ClusterId::new(other.expected);
+    let found = ClusterId::new(other.cluster_id);
+    if other.is_recovered {
+        ClusterMismatch::Recovered { address, expected, found }
+    } else {
+        ClusterMismatch::Moved { address, expected, found }
+    }
 }
 
 fn not_reached(address: &str, why: String) -> FailedAttempt {

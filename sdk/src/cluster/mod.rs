@@ -119,7 +119,7 @@ impl Cluster {
         if config.login.is_some() && environment.tls.is_none() {
             return Err(ConfigError::LoginWithoutTls);
         }
-        let binding = Binding::new(config.login.clone());
+        let binding = Binding::new(&config)?;
         let channels = Channels::new(environment.clone(), &config, binding.clone());
         // Check all bootstrap addresses now, not on first use.
         for address in &config.bootstrap {

@@ -163,6 +163,14 @@ pub enum ClusterMismatch {
         /// The recovered cluster.
         found: ClusterId,
     },
+    /// The node at an address lacks the name in [`ClientConfig::cluster_name`](crate::ClientConfig::cluster_name).
+    #[error("the node at {address} has the cluster_name {found:?}, and this client another one: check the address")]
+    Named {
+        /// The address.
+        address: Box<str>,
+        /// The name in the node's configuration; empty if it has none.
+        found: Box<str>,
+    },
     /// The addresses that the client starts from belong to different clusters.
     #[error(
         "the bootstrap addresses belong to different clusters: {}; name the nodes of one cluster. A node that was first \

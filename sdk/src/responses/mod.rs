@@ -10,8 +10,9 @@ use quipu_protocol::{ClusterId, LogId, NodeId, Offset, OffsetRange, ReplicaId, R
 
 use crate::wire::{FromMessage, MalformedResponse, TryFromMessage, node};
 use crate::{
-    AlteredLog, ClusterStatus, CreatedLog, CursorHold, Hold, HoldState, HoldUsage, LogDescription, LogSummary,
-    NodeSecurity, NodeState, NodeStatus, Probation, ReplicaDescription, ReplicaRole, ReplicaState, WaitingNode,
+    AlteredLog, ClusterStatus, CreatedLog, CursorHold, ForeignCaller, Hold, HoldState, HoldUsage, LogDescription,
+    LogSummary, NodeSecurity, NodeState, NodeStatus, Probation, ReplicaDescription, ReplicaRole, ReplicaState,
+    WaitingNode,
 };
 
 impl TryFromMessage<v1::AlterLogResponse> for AlteredLog {
@@ -158,10 +159,16 @@ impl FromMessage<v1::NodeStatus> for NodeStatus {
                 left: Duration::from_millis(probation.left_ms),
                 last_outage: probation.last_outage,
             }),
+            foreign_caller: node.foreign_caller.map(|caller| ForeignCaller {
+                node: NodeId::new(caller.node),
+                cluster: ClusterId::new(caller.cluster_id),
+                address: caller.address,
+            }),
             security: node.security.map(|security| NodeSecurity {
                 certificate_expires_at: Timestamp::new(security.certificate_expires_at),
                 authority_expires_at: Timestamp::new(security.authority_expires_at),
                 key: security.key_id[..].try_into().ok(),
+                is_key_revoked: security.is_key_revoked,
                 allows_plaintext: security.allows_plaintext,
                 plaintext_connections: security.plaintext_connections,
             }),

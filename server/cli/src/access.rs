@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use crate::report;
 
-/// Grant, deny, revoke, list and check permissions: the actions that users may perform on logs.
+/// Grant, deny, revoke, list and check the permissions of users, which include Kafka's ACLs.
 ///
 /// A permission allows one action on the logs of a pattern, also on those that are created later.
 /// Everything else is refused, and a denial wins over every grant. Changes reach open connections within 5 seconds.
@@ -68,8 +68,8 @@ pub(crate) struct GrantArguments {
 /// Forbid a user actions on the logs of a pattern, whatever its grants allow.
 ///
 /// The denial holds for Quipu's clients and for Kafka's. It forbids only the named actions: deny
-/// administer to forbid all. No denial binds a user with administer on *. Needs that permission.
-/// quipu access revoke --denial removes a denial.
+/// administer to forbid all. Denials do not apply to a user with administer on *. This command
+/// needs that permission. quipu access revoke --denial removes a denial.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

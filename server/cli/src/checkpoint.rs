@@ -18,7 +18,10 @@ use crate::log_argument::{self, LogArgument};
 use crate::state_file::Partial;
 use crate::{report, transfer_bar};
 
-/// Put, get, list and delete checkpoints: your state as of an offset, kept beside the log.
+/// Put, get, list and delete checkpoints: snapshots of your program's state at an offset.
+///
+/// The cluster keeps them beside the log. A program that has lost its state loads a checkpoint, and
+/// then reads only the records after it.
 #[derive(Debug, Subcommand)]
 pub(crate) enum CheckpointCommand {
     Put(PutArguments),
@@ -36,7 +39,7 @@ pub(crate) enum CheckpointCommand {
 /// beyond its --keep-checkpoints.
 ///
 /// Nothing is stored if the state is empty, if the file changes while it is read, or if COMMAND
-/// fails. A pipe does not show that its writer has failed: use COMMAND instead.
+/// fails. The failure of a program that writes into a pipe cannot be detected, so prefer COMMAND.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

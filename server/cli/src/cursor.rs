@@ -13,7 +13,10 @@ use serde_json::{Value, json};
 use crate::hold;
 use crate::log_argument::{self, LogArgument};
 
-/// Commit, show, list and delete cursors: positions of readers, which may hold their records.
+/// Commit, show, list and delete cursors: saved positions of readers, like committed offsets.
+///
+/// A log stores its cursors by name. A cursor may also hold records, so that retention does not
+/// delete them before they are read. For the offsets of Kafka's consumer groups, see quipu group.
 #[derive(Debug, Subcommand)]
 pub(crate) enum CursorCommand {
     Commit(CommitArguments),
@@ -28,7 +31,7 @@ pub(crate) enum CursorCommand {
 ///
 /// The cursor may move forward or backward, from 0 to the log's end. By default, a log stores
 /// commits once per second, so the command may take that long. An active hold moves with the
-/// cursor, and its time begins again.
+/// cursor, and its duration starts again.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

@@ -16,7 +16,7 @@ use crate::connection::{ConnectionArguments, connect_failure};
 
 const HEADING: &str = "Advice of the doctor ({node} and {host} are replaced)";
 
-/// Check a cluster, and print each finding with the command that mends it.
+/// Check a cluster, and print each finding with the command that fixes it.
 ///
 /// Checks nodes, disks, clocks, certificates, versions and settings, copies and zones, retention,
 /// holds, replicated states, groups, transactions, backups and users. Changes nothing, and wakes no

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::report;
 
-/// Show or change what running nodes log.
+/// Show or change the level of the diagnostic messages that running nodes write.
 ///
 /// A change lasts until the next one, or until the node's process ends. A node starts with the
 /// filter of `--log` or QUIPU_LOG.

@@ -153,7 +153,7 @@ fn to_save(given: Profile) -> Result<Profile, Failure> {
     let certs = absolute(given.certs)?;
     let secret_file = absolute(given.secret_file)?;
     let oauth_token_file = absolute(given.oauth_token_file)?;
-    let profile = Profile { bootstrap: given.bootstrap, certs, user: given.user, secret_file, oauth_token_file };
+    let profile = Profile { certs, secret_file, oauth_token_file, ..given };
     profile.check().map_err(|error| Failure::Usage(error.to_string()))?;
     Ok(profile)
 }

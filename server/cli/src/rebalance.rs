@@ -44,14 +44,14 @@ pub(crate) async fn run(
 ) -> Result<(), Failure> {
     if arguments.dry_run {
         let plan = client.placement().plan_rebalance().await?;
-        return if arguments.json { Ok(output::print_json(&to_json(&plan))?) } else { print(&plan) };
+        return if arguments.json { Ok(output::print_json(&to_json(&plan))?) } else { print(&plan, &summary(&plan)) };
     }
     client.placement().rebalance().await?;
     if arguments.no_wait {
         return Ok(writeln!(std::io::stdout(), "the cluster is being balanced: see quipu rebalance --dry-run")?);
     }
     let final_plan = wait(client, environment).await?;
-    print(&final_plan)
+    print(&final_plan, "the cluster is balanced")
 }
 
 /// Polls the plan until nothing is left to move, and returns that plan. Fails if the cluster pauses the balancing.
@@ -77,7 +77,7 @@ async fn wait(client: &Client, environment: &Environment) -> Result<RebalancePla
     }
 }
 
-fn print(plan: &RebalancePlan) -> Result<(), Failure> {
+fn print(plan: &RebalancePlan, conclusion: &str) -> Result<(), Failure> {
     let mut output = output::for_people();
     let mut nodes = Table::new(["node", " replicas", " leaders", " size"]);
     for node in &plan.nodes {
@@ -102,7 +102,7 @@ fn print(plan: &RebalancePlan) -> Result<(), Failure> {
     if unlisted > 0 {
         writeln!(output, "and {unlisted} more: see --json")?;
     }
-    writeln!(output, "{}", summary(plan))?;
+    writeln!(output, "{conclusion}")?;
     if !plan.obstacle.is_empty() {
         writeln!(output, "nothing is balanced while {}", plan.obstacle)?;
     }

@@ -36,9 +36,9 @@ pub(crate) struct ListArguments {
 
 /// Let the replicas of a log store checkpoints again, after their states have differed.
 ///
-/// First stop each replica whose state is wrong, and delete its local state. Leave the others running: they then store a
-/// new checkpoint. Start the stopped ones only after that, since an older one may have the wrong state. If running replicas still differ, they
-/// report that again, and store no checkpoint.
+/// First stop each replica whose state is wrong, and delete its local state. Leave the others running: they then store
+/// a new checkpoint. Start the stopped replicas only after that, since an older checkpoint may have the wrong state. If
+/// running replicas still differ, they report that again, and store no checkpoint.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  quipu state resolve jobs")]
 pub(crate) struct ResolveArguments {

@@ -14,7 +14,7 @@ use super::{report, stdout};
 use crate::log_argument::LogArgument;
 use crate::partitions;
 
-/// Print records as they are appended.
+/// Print records as they are appended, like a console consumer.
 ///
 /// Runs until it is stopped, and continues after elections and failures of nodes. Prints each
 /// record once, without gaps. If the cluster cannot be reached, this is reported on standard error,

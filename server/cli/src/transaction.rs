@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 /// List, describe and abort transactions.
 ///
-/// An open transaction holds up the readers of its logs. The cluster aborts it at its timeout.
+/// Readers of a log cannot read past an open transaction. The cluster aborts it at its timeout.
 #[derive(Debug, Subcommand)]
 pub(crate) enum TransactionCommand {
     /// List the unfinished transactions, the oldest first.

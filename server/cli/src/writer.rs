@@ -11,7 +11,11 @@ use serde_json::json;
 use super::stdout;
 use crate::log_argument::{self, LogArgument};
 
-/// Acquire a log's writer epoch, or show or watch its holder.
+/// Fence old writers: acquire a log's writer epoch, or show or watch its holder.
+///
+/// The writer epoch is a number that rises with each acquisition. The log rejects appends under an
+/// older epoch, so that a former primary cannot write any more. Kafka fences transactional
+/// producers in a similar way.
 #[derive(Debug, Subcommand)]
 pub(crate) enum WriterCommand {
     Acquire(AcquireArguments),
@@ -24,8 +28,9 @@ pub(crate) enum WriterCommand {
 /// Prints the new epoch and the log's end at that moment. Appends under older epochs are rejected
 /// from then on. To append under the new epoch, pass it to quipu append --epoch.
 ///
-/// This also deposes a leader that was elected in a campaign. Its appends are rejected at once, but
-/// it may answer reads for up to one session timeout. A candidate can then take the epoch back.
+/// This also deposes a primary that the SDK has elected in a campaign. Its appends are rejected at
+/// once, but it may answer reads for up to one session timeout. A candidate can then take the epoch
+/// back.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -64,8 +69,9 @@ pub(crate) struct ShowArguments {
 
 /// Print the holder of a log's writer epoch, and each change.
 ///
-/// Prints the epoch, its holder, and if that is the leader. A leader was elected in a campaign, has
-/// not resigned, and its session is alive. Changes that follow each other quickly may be printed as
+/// Prints the epoch, its holder, and if the holder is the elected leader among the log's writers.
+/// A leader has won a campaign, has not resigned, and has a live session. This is unrelated to
+/// the node that leads the log's replicas. Changes that follow each other quickly may be printed as
 /// one. Runs until it is stopped, and continues after elections and failures of nodes.
 #[derive(Debug, Args)]
 #[command(after_help = "\

@@ -36,7 +36,7 @@ pub(crate) struct ConfigArguments {
     metrics: Option<String>,
     /// Listener for Kafka's clients, host:port or NAME://host:port, such as 0.0.0.0:9092. May be
     /// repeated. Give every node the same names. With --certs, clients need TLS and a login, unless
-    /// the name is a protocol such as SASL_PLAINTEXT (docs/listeners.md). Default: none.
+    /// the name is a protocol such as SASL_PLAINTEXT (docs/operate/listeners.md). Default: none.
     #[arg(long, value_name = "ADDRESS")]
     kafka: Vec<String>,
     /// Address to which the clients of a listener connect after their first request, in the form of

@@ -54,6 +54,14 @@ struct Arguments {
 }
 
 const AFTER_HELP: &str = "\
+If you know Kafka:
+  node      a broker
+  log       a partition. A topic is a set of logs, such as orders/0 and orders/1
+  append    produce
+  cursor    a committed offset, stored in the log itself
+  trim      delete records
+  access    ACLs
+
 Exit codes:
   0  success
   1  rejected or failed, also for a wrong login or a missing permission
@@ -68,7 +76,9 @@ Try it:
   export QUIPU_BOOTSTRAP=127.0.0.1:7001
   quipu log create orders
   echo hello | quipu append orders
-  quipu read orders --from start";
+  quipu read orders --from start
+
+Paths such as docs/reference/errors.md name pages of the book in Quipu's repository.";
 
 #[derive(Debug, Subcommand)]
 enum Command {

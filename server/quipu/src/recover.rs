@@ -10,9 +10,10 @@ use quipu_server::{Completeness, LogCopy, Recovered, RecoveryError, RecoveryMode
 
 use super::config::ConfigArguments;
 
-/// Make a new cluster of the data directory of this node.
+/// Last resort: create a new cluster from the data directory of one node.
 ///
-/// This restores a backup. It is also the last resort after the loss of a majority of the data
+/// Use this to restore a copy of a data directory. For backups of quipu backup, use quipu restore
+/// instead. This command is also the last resort after the loss of a majority of the data
 /// directories, or after all nodes were restored from snapshots of different times and reject each
 /// other. Records that only other nodes have are lost, even if they were acknowledged, and later
 /// records get their offsets.
@@ -24,7 +25,8 @@ use super::config::ConfigArguments;
 /// Stop all nodes first, and compare their directories with --dry-run. Then run this with the
 /// `quipu serve` flags of the node with the newest data, start that node, and delete the lost logs
 /// with `quipu log delete`. Start the others with empty data directories. Never start a majority of
-/// them with their former ones: they would continue the former cluster.
+/// them with their former ones: they would continue the former cluster. docs/operate/failures/recover.md
+/// has the steps.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -39,8 +41,9 @@ pub(crate) struct RecoverArguments {
     /// Confirm that data that only other nodes have is lost permanently.
     #[arg(long)]
     accept_data_loss: bool,
-    /// Recover even if the directory has no complete replica of some logs. These continue with the
-    /// records that it has. Without any, they stay without a leader until you delete them.
+    /// Recover even if the directory has no complete replica of some logs. These logs continue with
+    /// the records that the directory has. A log of which it has no records stays without a leader
+    /// until you delete it.
     #[arg(long)]
     accept_incomplete: bool,
 }

@@ -12,6 +12,7 @@ use super::keys::{
 };
 use super::listeners::{self, ListenerConfig};
 use super::oauth::OauthConfig;
+use super::origin::Origin;
 use super::settings::{INTERNAL, SETTINGS, Setting, Settings};
 use super::{ConfigError, MAX_NODES, ServerConfig};
 
@@ -128,7 +129,10 @@ impl Draft {
         if self.settings.rejoin_after_removal == 1 && self.join.is_none() {
             return Err(missing(JOIN, "--join, which raft.rejoin_after_removal needs"));
         }
+        let keys = SETTINGS.iter().map(|setting| setting.key);
+        let fitted_keys = keys.filter(|key| matches!(self.origin(key), Origin::Fitted)).collect();
         Ok(ServerConfig {
+            fitted_keys,
             oauth: OauthConfig::of(&self.oauth, self.certs_directory.is_some())?,
             node: NodeId::new(node),
             listen,

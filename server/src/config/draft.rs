@@ -384,11 +384,16 @@ impl Draft {
             CERTS_DIR => Ok(self.certs_directory(value)),
             CONSOLE_HOSTS => Ok(self.console_hosts(value)),
             _ if OAUTH.contains(&key) => self.oauth(key, value),
+            CLUSTER_NAME => Ok(self.cluster_name(value)),
             STORE => Ok(self.store(value)),
             KEY_FILE => Ok(self.key_file(value)),
             KAFKA_LISTEN => Ok(self.kafka(value)),
             KAFKA_ADVERTISE => Ok(self.kafka_advertise(value)),
             _ if key.starts_with(LISTENERS) => Ok(self.listener_option(OptionKey::parse(key)?, value)),
+            _ if OTHERS.contains(&key) => {
+                let expected = "the key of a setting. This key has a flag of its own";
+                Err(ConfigError::BadValue { key: "--set".to_owned(), found: format!("{key:?}"), expected })
+            }
             _ => {
                 let setting = Setting::find(key).ok_or_else(|| unknown_key(key))?;
                 self.set(key, number(setting, key, value)?)

@@ -81,7 +81,7 @@ pub enum ConfigError {
     #[error(
         "{address} is reachable from other machines, and this node has no TLS: anybody could read and delete all logs. \
          Create certificates with `quipu certs init` and `quipu certs node {node}`, and pass them with --certs \
-         (docs/security.md). On a network that you trust, pass --insecure"
+         (docs/operate/security.md). On a network that you trust, pass --insecure"
     )]
     Exposed {
         /// The address that is not loopback.

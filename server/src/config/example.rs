@@ -93,7 +93,7 @@ pub fn example() -> String {
                      # kafka.listen, with this node's host in [peers] instead of 0.0.0.0 or [::].\n\
                      # advertise = [\"OUTSIDE://quipu-1.example.com:19092\"]\n\
                      \n\
-                     # Options of the listener OUTSIDE. docs/listeners.md explains them. By default,\n\
+                     # Options of the listener OUTSIDE. docs/operate/listeners.md explains them. By default,\n\
                      # a listener has the node's TLS, and accepts certificates and SASL.\n\
                      # listeners.outside.protocol = \"SSL\"\n\
                      # listeners.outside.certs_dir = \"/etc/quipu/outside\"\n\

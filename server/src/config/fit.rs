@@ -150,6 +150,13 @@ mod tests {
     }
 
     #[test]
+    fn fitted_keys_leave_out_those_of_the_operator() {
+        let machine = Machine { volume_bytes: Some(500_000_000), ..Machine::default() };
+        let draft = Draft::new().node(1).advertise("a:1").machine(machine).toml("journal.segment_bytes = '8MiB'");
+        assert_eq!(draft.and_then(Draft::validate).expect("is valid").fitted_keys(), [LOW_SPACE]);
+    }
+
+    #[test]
     fn files_follow_a_small_volume() {
         let fitted = settings(Machine { cores: None, memory_bytes: None, volume_bytes: Some(500_000_000) }, "")
             .expect("is valid");

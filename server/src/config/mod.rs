@@ -76,9 +76,15 @@ pub struct ServerConfig {
     data_directory: Option<PathBuf>,
     store: Option<Location>,
     settings: Settings,
+    fitted_keys: Vec<&'static str>,
 }
 
 impl ServerConfig {
+    /// Keys of the settings whose defaults the node has fitted to its machine.
+    pub fn fitted_keys(&self) -> &[&'static str] {
+        &self.fitted_keys
+    }
+
     /// Number of the node.
     pub fn node(&self) -> NodeId {
         self.node

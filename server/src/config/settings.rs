@@ -200,7 +200,7 @@ settings! {
         cores = "server.cores", Count, NodeConfig::DEFAULT_CORES, 1 => MAX_CORES,
             "Number of cores that the node may use. The rates of background reads and of copies beside appends follow it. By default, `quipu serve` takes the cores of the machine, or the CPU limit of its cgroup.";
         append_buffer_bytes = "server.append_buffer_bytes", Bytes, 256 * MIB, MIB => 1024 * GIB,
-            "Memory for the unanswered appends of all clients. While it is used up, the node reads no further appends. One user gets at most half of it.";
+            "Memory for the unanswered appends of all clients. While it is used up, further appends wait, or are refused as overloaded. The appends of one user wait once they have half of it. It also limits the size of a request, to between 8 and 64 MiB.";
         max_connections = "server.max_connections", Count, 4_096, 8 => 1_000_000,
             "Maximum number of open connections. Further ones are closed at once.";
         background_read_bytes_per_second = "server.background_read_bytes_per_second", Bytes, 32 * MIB, MIB => 1024 * GIB,

@@ -1,12 +1,13 @@
 //! The calls of `quipu.v1`, each with the method of [`Services`] that answers it.
 
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::stream;
 use quipu_protocol::trace::TRACEPARENT;
 use quipu_protocol::v1;
-use tonic::{Code, Request, Response, Status, Streaming};
+use tonic::{Request, Response, Status, Streaming};
 
 use super::login::ConnectionInfo;
-use super::{MAX_MESSAGE_BYTES, read_body};
+use super::read_body;
+use super::request_body::AppendBody;
 use crate::services::{Pipeline, Sender, Services};
 
 /// All services of `quipu.v1`.
@@ -47,7 +48,7 @@ calls! {
 
         async fn append(&self, request: Request<Streaming<v1::AppendRequest>>) -> Answer<Pipeline<Status>> {
             let sender = sender(&request)?;
-            Ok(Response::new(self.0.append(sender, request.into_inner().map_err(broken_stream).boxed()).await?))
+            Ok(Response::new(self.0.append(sender, AppendBody::requests_of(&request)?).await?))
         }
 
         async fn read(&self, request: Request<v1::ReadRequest>) -> Answer<Self::ReadStream> {
@@ -236,16 +237,4 @@ fn sender<T>(request: &Request<T>) -> Result<Sender, v1::Error> {
         // An invalid span is ignored, because no call depends on it.
         span: request.metadata().get(TRACEPARENT).and_then(|span| span.to_str().ok()?.parse().ok()),
     })
-}
-
-/// Converts the status of a broken stream to an error of `quipu.v1`, if it has one.
-fn broken_stream(status: Status) -> Status {
-    match status.code() {
-        // tonic's code for a message over the limit. It does not report the size.
-        Code::OutOfRange => {
-            let limit = MAX_MESSAGE_BYTES as u64;
-            v1::Error::too_large("max_message_bytes", limit, limit + 1).into()
-        }
-        _ => status,
-    }
 }

@@ -14,11 +14,13 @@ use quipu_node::WakeLane;
 use quipu_protocol::access::Action;
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::v1;
+use tokio::sync::Semaphore;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::transport::server::Connected;
 use tower::{Layer, Service};
 
+use super::{APPEND_STREAM, STREAM_WINDOW_SHARE};
 use crate::security::{Accepted, Caller, Connection, Need, Security};
 
 /// Calls without a login: probes, and a new node that has no certificate yet.
@@ -27,7 +29,6 @@ const WATCH_HEALTH: &str = "grpc.health.v1.Health/Watch";
 const REDEEM_TOKEN: &str = "quipu.v1.Access/RedeemJoinToken";
 /// Package of the calls between nodes.
 const BETWEEN_NODES: &str = "quipu.peer.";
-const APPEND_STREAM: &str = "quipu.v1.Records/Append";
 /// Size limit of a request from a caller that may write to no log, in bytes.
 const SMALL_BYTES: usize = 512 << 10;
 /// Size limit of a request without a login, in bytes.
@@ -41,13 +42,25 @@ pub(crate) struct ConnectionInfo {
     pub(super) wake_lane: WakeLane,
     /// Closes the connection.
     pub(super) close: AbortHandle,
+    /// Permits for the calls that wait for memory. They must not fill the connection's flow-control window together,
+    /// because a message that has its memory could then not arrive.
+    pub(super) waiting_calls: Arc<Semaphore>,
 }
+
+/// Size limit of the request of a caller that may not write, in bytes.
+#[derive(Clone, Copy)]
+pub(super) struct SizeLimit(pub(super) usize);
 
 impl Connected for Accepted {
     type ConnectInfo = ConnectionInfo;
 
     fn connect_info(&self) -> Self::ConnectInfo {
-        ConnectionInfo { client: self.client(), wake_lane: WakeLane::default(), close: self.close_handle() }
+        ConnectionInfo {
+            client: self.client(),
+            wake_lane: WakeLane::default(),
+            close: self.close_handle(),
+            waiting_calls: Arc::new(Semaphore::new(STREAM_WINDOW_SHARE as usize - 1)),
+        }
     }
 }
 
@@ -94,6 +107,9 @@ where
         Box::pin(async move {
             let (mut head, body) = request.into_parts();
             let admitted = identify(security, &mut head).await;
+            if let Ok(Admitted::UpTo(bytes)) = admitted {
+                head.extensions.insert(SizeLimit(bytes));
+            }
             let call = |body| services.call(Request::from_parts(head, body));
             match admitted {
                 Ok(Admitted::Any) => call(body).await,

@@ -6,8 +6,11 @@
 //!
 //! A node without a cluster rejects calls that name one, too. They would wait for the catalog, and
 //! then be served by whatever cluster the node joins.
+//!
+//! The id protects a client only after its first contact. A client that is configured with the name of its cluster
+//! ([`CLUSTER_NAME`]) is protected from the start. A node knows that name even before it has a cluster.
 
-use quipu_protocol::transport::CLUSTER_ID;
+use quipu_protocol::transport::{CLUSTER_ID, CLUSTER_NAME};
 use quipu_protocol::{ClusterId, v1};
 use tonic::service::Interceptor;
 use tonic::{Request, Status};
@@ -28,6 +31,13 @@ impl ClusterCheck {
 
 impl Interceptor for ClusterCheck {
     fn call(&mut self, request: Request<()>) -> Result<Request<()>, Status> {
+        let name = self.shared.cluster_name.as_deref().unwrap_or_default();
+        if let Some(expected) = request.metadata().get(CLUSTER_NAME)
+            && expected.as_bytes() != name.as_bytes()
+        {
+            let expected = String::from_utf8_lossy(expected.as_bytes());
+            return Err(v1::Error::other_cluster_name(self.shared.node_id, name, &expected).into());
+        }
         let Some(named) = request.metadata().get(CLUSTER_ID) else { return Ok(request) };
         let number = named.to_str().ok().and_then(|named| named.parse().ok());
         let expected = number.map(ClusterId::new).ok_or_else(|| {

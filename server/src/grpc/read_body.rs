@@ -17,12 +17,10 @@ use quipu_protocol::v1;
 use tonic::body::Body;
 use tonic::{Request, Response, Status};
 
+use super::PREFIX_BYTES;
 use super::login::ConnectionInfo;
 use crate::services::Services;
 use crate::services::read_buffers::{Buffered, SendQueue};
-
-/// Size of the flag and the length before each message of gRPC.
-const PREFIX_BYTES: usize = 5;
 
 /// The body that a service attaches to its response. It is wrapped, because extensions have to be `Clone` and `Sync`.
 #[derive(Clone)]

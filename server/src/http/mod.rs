@@ -224,7 +224,13 @@ async fn answer_probe(
         return probe(state);
     }
     let status = probe(state).status();
-    text(status, if status.is_success() { "ok\n" } else { "unavailable: log in to see the reason\n" })
+    if status.is_success() {
+        return text(status, "ok\n");
+    }
+    text(
+        status,
+        "unavailable: log in to see the reason. A node without a cluster accepts only the administrator's certificate\n",
+    )
 }
 
 /// Returns true if `host` is a name that a web site could own. The site could point it at a loopback address, and then

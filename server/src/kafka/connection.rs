@@ -35,26 +35,20 @@ use super::frames::{self, FrameReader};
 use super::sasl::Login;
 use super::unconfirmed::Unconfirmed;
 use super::{fetch, metadata, produce};
-use crate::config::Settings;
 use crate::security::{Accepted, KafkaListener, Traffic};
+use crate::services::arrival::Arrival;
 use crate::services::read_buffers::SendQueue;
-use crate::services::windows::Window;
+use crate::services::windows::{ALWAYS_ACCEPTED_BYTES, LARGE_BYTES, Window, Windows};
 use crate::services::{MAX_BATCH_BYTES, Sender, Services, Shared};
 
 /// Size limit of a request before the login, in bytes.
 const ANONYMOUS_BYTES: usize = 16 << 10;
 
-/// Size limit of every request but Produce, in bytes. The limit of Produce is at least as high.
-const MAX_REQUEST_BYTES: usize = 8 << 20;
-
 /// Memory for the outcome of one topic or partition of a Produce request, in bytes.
 const OUTCOME_BYTES: usize = 1 << 10;
 
-/// Time for the first step of a large request to arrive. Each step adds its time at [`SLOWEST_BYTES_PER_SECOND`], up to
-/// this reserve. The request has memory reserved meanwhile, for which other clients may wait.
-const MAX_BODY_DELAY: Duration = Duration::from_secs(20);
-const SLOWEST_BYTES_PER_SECOND: u32 = 100_000;
-const BODY_STEP_BYTES: u32 = 256 << 10;
+/// Number of bytes of a large request after which its [`Arrival`] advances.
+const BODY_STEP_BYTES: usize = 256 << 10;
 
 /// Interval at which a throttled connection checks its quota again.
 const QUOTA_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -236,13 +230,13 @@ impl Requests<'_> {
     async fn next_frame(&mut self) -> Result<Option<(Bytes, Option<Window>)>, Close> {
         let link = self.link;
         let login = &self.login;
-        let next = self.frames.peek(|key| size_limit(login, key, &link.shared().settings));
+        let next = self.frames.peek(|key| size_limit(login, key, &link.shared().windows));
         let idle_limit = (self.last_key == Some(ApiKey::AddOffsetsToTxn)).then_some(IDLE_AFTER_OFFSETS);
         let peeked = link.ended.run_until_cancelled(link.with_idle_timeout(idle_limit, next)).await;
         let Some((code, length)) = peeked.flatten().transpose()?.flatten() else { return Ok(None) };
 
         let mut reservation = None;
-        if length > frames::LARGE_BYTES {
+        if length > LARGE_BYTES {
             let Some(key) = ApiKey::from_code(code) else {
                 return Err(Close(format!("a client has sent the unsupported request {code}")));
             };
@@ -267,14 +261,12 @@ impl Requests<'_> {
         let reserving = self.link.window.borrow().reserve(length);
         let reservation = reserving.await;
         let clock = &self.link.shared().environment.clock;
-        let time_of_step = Duration::from_secs(1) * BODY_STEP_BYTES / SLOWEST_BYTES_PER_SECOND;
-        let mut deadline = clock.monotonic() + MAX_BODY_DELAY;
+        let mut arrival = Arrival::begin(&**clock);
         let mut received = 0;
         while received < length {
-            received = length.min(received + BODY_STEP_BYTES as usize);
-            let time_left = deadline.saturating_sub(clock.monotonic());
-            clock.timeout(time_left, self.frames.receive(received, length)).await.ok()??;
-            deadline = (deadline + time_of_step).min(clock.monotonic() + MAX_BODY_DELAY);
+            received = length.min(received + BODY_STEP_BYTES);
+            clock.timeout(arrival.time_left(), self.frames.receive(received, length)).await.ok()??;
+            arrival.advance(BODY_STEP_BYTES);
         }
         Some(reservation)
     }
@@ -394,14 +386,12 @@ impl Requests<'_> {
 }
 
 /// Returns the size limit of a request with the API key `key`, in bytes.
-fn size_limit(login: &Login, key: i16, settings: &Settings) -> usize {
+fn size_limit(login: &Login, key: i16, windows: &Windows) -> usize {
     if !login.is_complete() {
         ANONYMOUS_BYTES
     } else if key == ApiKey::Produce.code() {
-        // A node with little memory cannot hold the largest request.
-        let buffer_bytes = usize::try_from(settings.append_buffer_bytes).unwrap_or(usize::MAX);
-        buffer_bytes.clamp(MAX_REQUEST_BYTES, MAX_BATCH_BYTES)
+        windows.max_request_bytes()
     } else {
-        MAX_REQUEST_BYTES
+        ALWAYS_ACCEPTED_BYTES
     }
 }

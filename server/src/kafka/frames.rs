@@ -7,6 +7,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
 
 use super::failure::Close;
 use crate::security::Accepted;
+use crate::services::windows::LARGE_BYTES;
 
 const LENGTH_BYTES: usize = 4;
 /// Space that is reserved beyond the missing bytes, so that one read can bring further requests.
@@ -14,9 +15,6 @@ const READ_BYTES: usize = 8 << 10;
 /// Memory that is reserved for a frame on the strength of its declared length alone. Beyond this size, the buffer
 /// doubles only as bytes arrive, so that a false length cannot claim much memory.
 const TRUSTED_BYTES: usize = 1 << 20;
-
-/// Length above which a frame is large. An idle connection keeps the memory of no such frame.
-pub(super) const LARGE_BYTES: usize = 64 << 10;
 
 /// Splits the bytes of a connection into frames.
 pub(super) struct FrameReader {

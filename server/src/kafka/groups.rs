@@ -96,7 +96,10 @@ async fn join(
 fn consumer_of(call: &Call, request: &join_group::Request) -> Result<Consumer, Failure> {
     let session_ms = request.session_timeout_ms.try_into().unwrap_or(0_u32);
     if !(call.settings().kafka_min_session_timeout_ms..=MAX_SESSION_MS).contains(&session_ms.into()) {
-        return Err(Failure::new(ErrorCode::INVALID_SESSION_TIMEOUT, "see kafka.min_session_timeout_ms"));
+        return Err(Failure::new(
+            ErrorCode::INVALID_SESSION_TIMEOUT,
+            "session.timeout.ms is out of range: see the node's kafka.min_session_timeout_ms",
+        ));
     }
     let protocols = &request.protocols;
     let mut names = protocols

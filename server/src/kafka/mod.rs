@@ -1,4 +1,4 @@
-//! Kafka's protocol, as a second protocol over the [services](crate::services). docs/kafka.md describes it.
+//! Kafka's protocol, as a second protocol over the [services](crate::services). docs/reference/kafka.md describes it.
 //!
 //! ```text
 //!   frames ─▶ connection ─▶ sasl ─▶ call ─┬─ produce, fetch, offsets       partitions

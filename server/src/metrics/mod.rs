@@ -1,6 +1,6 @@
 //! Metrics for Prometheus, gathered for each request.
 //!
-//! docs/monitoring.md lists every metric, and packaging/helm/alerts.yml has alerts for them. Names end in
+//! docs/reference/metrics.md lists every metric, and packaging/helm/alerts.yml has alerts for them. Names end in
 //! their unit. Counters start at zero with the process. `server.metrics_logs` limits the number of
 //! logs with their own series.
 

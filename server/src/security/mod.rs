@@ -8,7 +8,7 @@
 //!                     └─────────────────────────────────────────────────┘
 //! ```
 //!
-//! This module is independent of the wire protocols. docs/security.md has the threat model.
+//! This module is independent of the wire protocols. docs/reference/security.md has the threat model.
 //!
 //! # Invariants
 //! - A call is allowed only by rules that are at most `security.max_rules_age_ms` old. The age is the

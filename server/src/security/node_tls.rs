@@ -48,7 +48,7 @@ pub enum SecurityError {
     Downgrade,
     /// A listener has logins or TLS, and the node has no certificates, and so no users.
     #[error(
-        "the listener {0} has TLS or users, which need certificates on the node: pass --certs (docs/security.md). The \
+        "the listener {0} has TLS or users, which need certificates on the node: pass --certs (docs/operate/security.md). The \
          nodes then use TLS among themselves, also if their clients do not"
     )]
     ListenerNeedsCertificates(String),

@@ -55,7 +55,10 @@ use tower::util::MapResponseLayer;
 use self::features::{BoundPorts, Ports};
 use self::options::node_config;
 use crate::config::{ServerConfig, Settings};
-use crate::grpc::{ClusterCheck, Grpc, LoginLayer, MAX_ACCESS_MESSAGE_BYTES, MAX_MESSAGE_BYTES, read_body};
+use crate::grpc::{
+    ClusterCheck, Grpc, LoginLayer, MAX_ACCESS_MESSAGE_BYTES, MAX_MESSAGE_BYTES, MAX_NAME_MESSAGE_BYTES, ReceiveLayer,
+    STREAM_WINDOW_SHARE, read_body,
+};
 use crate::health::Health;
 use crate::listener::{self, ConnectionLimit, Warnings};
 use crate::metrics::MetricsSnapshot;
@@ -71,8 +74,6 @@ use crate::services::windows::Windows;
 use crate::services::{Metrics, RefusedTopics, Services, Shared};
 use crate::telemetry::LogFilter;
 
-/// One stream may use the flow-control window of its connection divided by this.
-const STREAM_WINDOW_SHARE: u32 = 4;
 /// Interval between probes of an idle connection. The connection is closed if a probe is not
 /// answered within the same time.
 const KEEP_ALIVE: Duration = Duration::from_secs(20);
@@ -224,6 +225,7 @@ impl Server {
         };
         let (security, securing) = secured.map(start).unzip();
         let settings = config.settings().clone();
+        let window_bytes = u32::try_from(settings.connection_window_bytes).unwrap_or(u32::MAX);
         let shared = Arc::new(Shared {
             node,
             node_id: config.node(),
@@ -233,7 +235,7 @@ impl Server {
             kafka_listeners,
             shutdown: CancellationToken::new(),
             active_requests: TaskTracker::new(),
-            windows: Windows::new(settings.append_buffer_bytes),
+            windows: Windows::new(settings.append_buffer_bytes, window_bytes / STREAM_WINDOW_SHARE),
             background: BackgroundReads::default(),
             read_ahead: ReadAheadSlots::new(Arc::clone(&environment.clock)),
             expanding: Default::default(),
@@ -244,6 +246,8 @@ impl Server {
             resync_sessions: ResyncSessions::default(),
             catalog_refreshes: Default::default(),
             resumptions: Default::default(),
+            cluster_name: config.cluster_name().map(str::to_owned),
+            fitted_keys: config.fitted_keys().to_vec(),
             store_address: config.store().map(|location| location.address.clone()),
             log_filter,
             metrics,
@@ -261,7 +265,6 @@ impl Server {
         let access = AccessServer::new(grpc.clone());
         let records = RecordsServer::new(grpc.clone());
         let cluster = ClusterServer::new(grpc.clone());
-        let window_bytes = u32::try_from(shared.settings.connection_window_bytes).unwrap_or(u32::MAX);
         let serving = tonic::transport::Server::builder()
             .initial_stream_window_size(window_bytes / STREAM_WINDOW_SHARE)
             .initial_connection_window_size(window_bytes)
@@ -273,8 +276,9 @@ impl Server {
             .http2_keepalive_timeout(Some(KEEP_ALIVE))
             .layer(InterceptorLayer::new(ClusterCheck::new(Arc::clone(&shared))))
             .layer(LoginLayer(security))
+            .layer(ReceiveLayer(Arc::clone(&shared)))
             .layer(MapResponseLayer::new(read_body::replace))
-            .add_service(health_service)
+            .add_service(health_service.max_decoding_message_size(MAX_NAME_MESSAGE_BYTES))
             .add_service(records.max_decoding_message_size(MAX_MESSAGE_BYTES))
             .add_service(cluster)
             .add_service(access.max_decoding_message_size(MAX_ACCESS_MESSAGE_BYTES))
@@ -291,7 +295,10 @@ impl Server {
             .add_service(PlacementServer::new(grpc.clone()))
             .add_service(InspectionServer::new(grpc.clone()))
             .add_service(OperatorServer::new(grpc.clone()))
-            .add_optional_service((shared.settings.reflection == 1).then(reflection::service))
+            .add_optional_service(
+                (shared.settings.reflection == 1)
+                    .then(|| reflection::service().max_decoding_message_size(MAX_NAME_MESSAGE_BYTES)),
+            )
             .add_service(shared.node.peers_service())
             .serve_with_incoming_shutdown(connections, shared.shutdown.clone().cancelled_owned());
         let serving: BoxFuture<'static, ()> = Box::pin(async move {
@@ -356,6 +363,13 @@ impl Server {
     /// Raft node below the services.
     pub fn node(&self) -> &RaftNode {
         &self.shared.node
+    }
+
+    /// Returns true while the node serves a resync, sends the copy of a replica, or catches up itself.
+    pub fn moves_history(&self) -> bool {
+        let node = &self.shared.node;
+        let is_read = self.shared.background.is_active(self.shared.environment.clock.monotonic());
+        is_read || node.sends_copies() || node.readiness().has_absent_replicas()
     }
 
     /// Use of all bounded resources, for tests.
@@ -442,14 +456,14 @@ impl Failure {
             Fatal::Refused { .. } => "check that the node's number, peers and data directory are those of this cluster",
             Fatal::OldDisk { .. } => {
                 "start the node with its newest data directory; if that is lost, remove this one and start the node \
-                 with an empty one, which gets everything from its peers. If these reject each other, too, see \
+                 with an empty one, which gets everything from its peers. If the peers reject each other, too, see \
                  `quipu recover --help`"
             }
             Fatal::Removed { .. } => {
                 "its logs are on other nodes. To add this machine again, start it with an empty data directory and --join"
             }
             Fatal::OtherCluster { .. } => {
-                "the node has joined neither. Give it the data directory and the peers of one cluster"
+                "the node has joined neither cluster. Give it the data directory and the peers of one cluster"
             }
             Fatal::Recovered { .. } => {
                 "to join the recovered cluster, start this node with an empty data directory. Keep this one until you \
@@ -461,7 +475,10 @@ impl Failure {
             }
             Fatal::Catalog { .. } => "start the node again; if it fails again, its data directory is damaged",
         };
-        Self { reason: format!("{fatal}; {advice}"), is_removed: matches!(fatal, Fatal::Removed { .. }) }
+        Self {
+            reason: format!("{fatal}; {advice} (docs/operate/failures.md)"),
+            is_removed: matches!(fatal, Fatal::Removed { .. }),
+        }
     }
 }
 

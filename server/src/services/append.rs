@@ -10,7 +10,9 @@
 //! each log, and needs no task for each append. A log that has to be looked up or woken delays only its own requests.
 //!
 //! The *window* counts the appends in flight. Once it reaches `append_stream_appends` or `append_stream_bytes`, no more
-//! requests are read, and the protocol's flow control holds back the client.
+//! requests are read, and the protocol's flow control holds back the client. The same happens while the
+//! memory of [all windows](super::windows) is used up, if the stream gets a place to wait. Otherwise it is read on, and
+//! its requests are refused.
 //!
 //! A log without a majority could fill the window and block all other logs. So when the window is full, the appends of
 //! such a log are marked as *stuck* and no longer counted. The log's own queue still limits their number.
@@ -35,7 +37,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use super::admission::{Admission, Requests};
 use super::log::{Log, PendingAppend, WeakLog};
 use super::permit::Permit;
-use super::windows::Window;
+use super::windows::{Place, Window};
 use super::{cursors, log_id, parse, shutting_down};
 
 /// Number of idle logs that a stream caches. At this number, all idle logs are dropped from the cache.
@@ -120,6 +122,8 @@ pub struct Pipeline<E> {
     /// Number and size of the requests in `resumed` and in `queues`, except for stuck appends. A new request is read
     /// only while both are below their limits, so one batch of any size always fits.
     in_flight: Window,
+    /// Held while the stream is not read because memory is used up.
+    place: Option<Place>,
     /// Timer for the next search for stuck logs.
     stuck_check: Option<BoxFuture<'static, ()>>,
     /// Time spent on checking batches since the stream last paused or waited for a request.
@@ -129,6 +133,16 @@ pub struct Pipeline<E> {
     shutdown: Pin<Box<WaitForCancellationFutureOwned>>,
     /// Makes a shutdown wait for this stream.
     _busy: TaskTrackerToken,
+}
+
+/// What a stream does with its client's next request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Intake {
+    Accept,
+    /// The request is not read yet.
+    Wait,
+    /// The request is read and refused, because the node has no memory for it, not even while it waits.
+    Refuse,
 }
 
 /// State of the stream of requests.
@@ -209,6 +223,7 @@ impl<E> Pipeline<E> {
             resumed: VecDeque::new(),
             answers: VecDeque::new(),
             in_flight,
+            place: None,
             stuck_check: None,
             worked: Duration::ZERO,
             pause: None,
@@ -220,15 +235,29 @@ impl<E> Pipeline<E> {
 }
 
 impl<E: From<v1::Error> + Unpin> Pipeline<E> {
-    fn has_room(&self) -> bool {
-        let settings = &self.permit.shared().settings;
+    /// Decides what happens to the client's next request. Takes or releases the stream's place.
+    fn next_intake(&mut self) -> Intake {
+        let shared = self.permit.shared();
         // Answers that the client does not read count, too.
-        self.in_flight.has_room(settings) && (self.answers.len() as u64) < settings.append_stream_appends
+        let has_room_for_answers = (self.answers.len() as u64) < shared.settings.append_stream_appends;
+        // During a shutdown, no more requests are read, and those in flight are answered.
+        if !has_room_for_answers || shared.shutdown.is_cancelled() {
+            return Intake::Wait;
+        }
+        if !self.in_flight.waits_for_memory() {
+            self.place = None;
+            let has_room = self.in_flight.is_below_own_limits(&shared.settings);
+            return if has_room { Intake::Accept } else { Intake::Wait };
+        }
+        if self.place.is_none() {
+            self.place = self.in_flight.take_place().ok();
+        }
+        if self.place.is_some() { Intake::Wait } else { Intake::Refuse }
     }
 
     /// Takes the appends of logs without a majority out of a full window.
     fn poll_stuck_logs(&mut self, cx: &mut Context<'_>) {
-        if self.has_room() {
+        if self.in_flight.has_room(&self.permit.shared().settings) {
             return;
         }
         let clock = &self.permit.shared().environment.clock;
@@ -265,8 +294,11 @@ impl<E: From<v1::Error> + Unpin> Pipeline<E> {
 
     /// Reads requests until there are no more, or a limit is reached.
     fn poll_requests(&mut self, cx: &mut Context<'_>) {
-        // During a shutdown, no more requests are read, and those in flight are answered.
-        while !self.resumed.is_empty() || (self.has_room() && !self.permit.shared().shutdown.is_cancelled()) {
+        loop {
+            let intake = self.next_intake();
+            if intake == Intake::Wait && self.resumed.is_empty() {
+                return;
+            }
             if self.poll_pause(cx).is_pending() {
                 return;
             }
@@ -283,6 +315,9 @@ impl<E: From<v1::Error> + Unpin> Pipeline<E> {
                 }
                 Poll::Ready(None) => self.requests = RequestState::Closed(None),
                 Poll::Ready(Some(Err(broken))) => self.requests = RequestState::Closed(Some(broken)),
+                Poll::Ready(Some(Ok(Ok(request)))) if intake == Intake::Refuse => {
+                    self.refuse(request.request, request.batch.len(), self.in_flight.overloaded());
+                }
                 Poll::Ready(Some(Ok(Ok(request)))) => self.route(request),
                 Poll::Ready(Some(Ok(Err((request, refusal))))) => self.refuse(request, 0, refusal),
             }

@@ -47,7 +47,7 @@ pub(super) async fn inspect_logs(
     Ok(page)
 }
 
-/// Returns the settings that differ from their defaults, the node's recent activity, and the reports of backups.
+/// Returns the settings that an operator has changed, the node's recent activity, and the reports of backups.
 pub(super) async fn inspect_node(
     permit: &Permit,
     _: v1::InspectNodeRequest,
@@ -56,9 +56,12 @@ pub(super) async fn inspect_node(
     let mut settings = Vec::new();
     for setting in SETTINGS.iter() {
         let value = setting.get(&shared.settings);
-        if value != setting.default {
+        if value != setting.default && !shared.fitted_keys.contains(&setting.key) {
             settings.push(format!("{}={value}", setting.key));
         }
+    }
+    if let Some(name) = &shared.cluster_name {
+        settings.push(format!("cluster_name={name}"));
     }
     if let Some(address) = &shared.store_address {
         settings.push(format!("archive.store={address}"));

@@ -17,6 +17,7 @@ mod access;
 mod activity;
 mod admission;
 mod append;
+pub(crate) mod arrival;
 pub(crate) mod background;
 mod backups;
 mod checkpoints;
@@ -138,6 +139,9 @@ pub(crate) struct Shared {
     /// Version of the program.
     pub(crate) version: String,
     pub(crate) settings: Settings,
+    /// Keys of the settings that follow the node's machine, and that no operator has chosen.
+    pub(crate) fitted_keys: Vec<&'static str>,
+    pub(crate) cluster_name: Option<String>,
     /// The setting `archive.store`.
     pub(crate) store_address: Option<String>,
     pub(crate) environment: Environment,
@@ -249,7 +253,7 @@ fn check_session_timeout(field: &str, ms: u64) -> Result<(), v1::Error> {
 
 impl Shared {
     /// Counts an answered append that `began` at this monotonic time.
-    fn count_append(&self, began: Duration, bytes: usize, outcome: &Result<Appended, v1::Error>) {
+    pub(crate) fn count_append(&self, began: Duration, bytes: usize, outcome: &Result<Appended, v1::Error>) {
         self.metrics.append(bytes, outcome);
         if outcome.is_ok() {
             self.metrics.activity.on_append(self.environment.clock.monotonic().saturating_sub(began));

@@ -4,21 +4,34 @@
 //! requests counts as an append.
 //!
 //! The sum of all windows is limited as well. While it is at its limit, an Append stream keeps only one append in
-//! flight, and Kafka's connections take turns before they read a large request.
+//! flight, and the clients of both protocols take turns before a [large](LARGE_BYTES) request is received.
 //!
 //! The windows of one user have a *share* of half that limit, at which they wait in the same way. A user's last request
 //! may exceed the share. That excess does not count for the node, so that no single user can make the others wait.
+//!
+//! A gRPC call that waits for memory is not free either: its client fills the flow-control window of HTTP/2. So such a
+//! call needs a [`Place`], and their number is limited for the node and for each user. Without a place, requests are
+//! refused as overloaded, and their client repeats them. Kafka's connections wait in the buffers of the kernel.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
-use quipu_protocol::UserName;
+use quipu_protocol::{UserName, v1};
 use quipu_raft::Gauge;
-use tokio::sync::{Mutex, MutexGuard, Notify};
+use tokio::sync::{Mutex, MutexGuard, Notify, OwnedSemaphorePermit, Semaphore};
 
 use super::MAX_BATCH_BYTES;
 use crate::config::Settings;
+
+/// Size above which memory is reserved for a request before it is received, in bytes.
+pub(crate) const LARGE_BYTES: usize = 64 << 10;
+
+/// Size of a request that every node accepts, however little memory it has, in bytes.
+pub(crate) const ALWAYS_ACCEPTED_BYTES: usize = 8 << 20;
+
+/// Smallest number of places on a node.
+const MIN_PLACES: usize = 8;
 
 /// Sums over all streams.
 pub(crate) struct Windows {
@@ -39,6 +52,15 @@ struct Budget {
     turn: Mutex<()>,
     /// Notified when `bytes` falls below `max_bytes`.
     on_room: Notify,
+    /// The free places, of `max_places`.
+    places: Arc<Semaphore>,
+    max_places: usize,
+}
+
+/// The right of a gRPC call to wait for memory, until this is dropped.
+pub(crate) struct Place {
+    _of_user: Option<OwnedSemaphorePermit>,
+    _of_node: OwnedSemaphorePermit,
 }
 
 /// The appends in flight on one stream. They also count in the node's [`Windows`], until they are removed or this is
@@ -52,8 +74,18 @@ pub(crate) struct Window {
 }
 
 impl Budget {
-    fn new(max_bytes: i64) -> Self {
-        Self { max_bytes, bytes: AtomicI64::new(0), turn: Mutex::default(), on_room: Notify::new() }
+    fn new(max_bytes: i64, max_places: usize) -> Self {
+        let places = Arc::new(Semaphore::new(max_places));
+        Self { max_bytes, bytes: AtomicI64::new(0), turn: Mutex::default(), on_room: Notify::new(), places, max_places }
+    }
+
+    fn take_place(&self) -> Result<OwnedSemaphorePermit, v1::Error> {
+        let place = Arc::clone(&self.places).try_acquire_owned();
+        place.map_err(|_| self.overloaded())
+    }
+
+    fn overloaded(&self) -> v1::Error {
+        v1::Error::overloaded("server.append_buffer_bytes", self.max_bytes.unsigned_abs())
     }
 
     fn is_full(&self) -> bool {
@@ -81,15 +113,24 @@ impl Budget {
 }
 
 impl Windows {
-    /// Creates the sums, with a limit of `max_bytes` for all appends together.
-    pub(crate) fn new(max_bytes: u64) -> Arc<Self> {
+    /// Creates the sums, with a limit of `max_bytes` for all appends together. The calls that wait may buffer as much
+    /// again, each up to `stream_window_bytes`.
+    pub(crate) fn new(max_bytes: u64, stream_window_bytes: u32) -> Arc<Self> {
+        let places = usize::try_from(max_bytes / u64::from(stream_window_bytes)).unwrap_or(Semaphore::MAX_PERMITS);
         Arc::new(Self {
-            of_node: Budget::new(signed(max_bytes)),
+            of_node: Budget::new(signed(max_bytes), places.max(MIN_PLACES)),
             shares: parking_lot::Mutex::default(),
             streams: AtomicU64::new(0),
             appends: AtomicU64::new(0),
             bytes: AtomicU64::new(0),
         })
+    }
+
+    /// Returns the size limit of a request with records, in bytes. A node with little memory cannot hold the largest
+    /// batch.
+    pub(crate) fn max_request_bytes(&self) -> usize {
+        let max_bytes = usize::try_from(self.of_node.max_bytes).unwrap_or(usize::MAX);
+        max_bytes.clamp(ALWAYS_ACCEPTED_BYTES, MAX_BATCH_BYTES)
     }
 
     fn share_of(&self, user: &UserName) -> Arc<Budget> {
@@ -98,7 +139,7 @@ impl Windows {
             return share;
         }
         shares.retain(|_, share| share.strong_count() > 0);
-        let share = Arc::new(Budget::new(self.of_node.max_bytes / 2));
+        let share = Arc::new(Budget::new(self.of_node.max_bytes / 2, self.of_node.max_places / 2));
         shares.insert(user.clone(), Arc::downgrade(&share));
         share
     }
@@ -161,10 +202,33 @@ impl Window {
     /// Returns true while the stream is below both of its limits, and below those of its user and of the node unless it
     /// is empty. So a stream without room always has an answer to wait for.
     pub(crate) fn has_room(&self, settings: &Settings) -> bool {
-        let is_below_own_limits = (self.appends as u64) < settings.append_stream_appends
-            && (self.bytes as u64) < settings.append_stream_bytes;
-        let is_sum_full = self.all.of_node.is_full() || self.share.as_deref().is_some_and(Budget::is_full);
-        is_below_own_limits && (self.is_empty() || !is_sum_full)
+        self.is_below_own_limits(settings) && !self.waits_for_memory()
+    }
+
+    /// Returns true while the stream is below its own limits, whatever the other streams use.
+    pub(crate) fn is_below_own_limits(&self, settings: &Settings) -> bool {
+        (self.appends as u64) < settings.append_stream_appends && (self.bytes as u64) < settings.append_stream_bytes
+    }
+
+    /// Returns true if the stream has a request in flight, and the memory of its user or of the node is used up.
+    pub(crate) fn waits_for_memory(&self) -> bool {
+        self.is_memory_used_up() && !self.is_empty()
+    }
+
+    /// Returns true if the memory of the stream's user, or of the node, is used up.
+    pub(crate) fn is_memory_used_up(&self) -> bool {
+        self.all.of_node.is_full() || self.share.as_deref().is_some_and(Budget::is_full)
+    }
+
+    /// Takes a place in which the stream's call may wait for memory.
+    pub(crate) fn take_place(&self) -> Result<Place, v1::Error> {
+        let of_user = self.share.as_deref().map(Budget::take_place).transpose()?;
+        Ok(Place { _of_user: of_user, _of_node: self.all.of_node.take_place()? })
+    }
+
+    /// Returns the refusal of a request that cannot wait for memory.
+    pub(crate) fn overloaded(&self) -> v1::Error {
+        self.all.of_node.overloaded()
     }
 
     /// Returns true if no request is in flight.
@@ -220,7 +284,7 @@ mod tests {
 
     #[test]
     fn appends_of_all_streams_share_one_limit() {
-        let all = Windows::new(1_000);
+        let all = Windows::new(1_000, 100);
         let settings = Settings::default();
         let mut first = Window::open(&all);
         let mut second = Window::open(&all);
@@ -243,7 +307,7 @@ mod tests {
 
     #[test]
     fn one_user_makes_only_its_own_requests_wait() {
-        let all = Windows::new(1_000);
+        let all = Windows::new(1_000, 100);
         let stalled = window_of(&all, "ann").reserve(5_000).now_or_never().expect("the first request has room");
         let mut next = Box::pin(window_of(&all, "ann").reserve(1));
         assert!((&mut next).now_or_never().is_none());
@@ -256,7 +320,7 @@ mod tests {
 
     #[test]
     fn shares_together_stay_within_the_limit_of_the_node() {
-        let all = Windows::new(1_000);
+        let all = Windows::new(1_000, 100);
         let mut early = Window::open(&all);
         early.add(700);
         early.assign(Some(&"ann".parse().expect("a name")));
@@ -268,8 +332,20 @@ mod tests {
     }
 
     #[test]
+    fn one_user_gets_half_of_the_places() {
+        let all = Windows::new(1_000, 100);
+        let places_of = |user| Vec::from_iter(std::iter::from_fn(|| window_of(&all, user).take_place().ok()).take(20));
+        let _share_exists = [window_of(&all, "ann"), window_of(&all, "bob")];
+        let of_ann = places_of("ann");
+        let of_bob = places_of("bob");
+        assert_eq!([of_ann.len(), of_bob.len(), places_of("cy").len()], [5, 5, 0]);
+        drop(of_ann);
+        assert_eq!(places_of("ann").len(), 5);
+    }
+
+    #[test]
     fn closed_stream_no_longer_counts_its_appends_in_flight() {
-        let all = Windows::new(1_000);
+        let all = Windows::new(1_000, 100);
         let settings = Settings::default();
         let mut gone = Window::open(&all);
         let mut stays = Window::open(&all);

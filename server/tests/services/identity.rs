@@ -128,7 +128,7 @@ async fn any_call_that_names_another_cluster_is_refused() {
     let status = within(node.cluster().status(naming("7"))).await.expect_err("is refused");
     assert_eq!(
         kind(&status),
-        Kind::OtherCluster(v1::OtherCluster { cluster_id: own.get(), expected: 7, is_recovered: false })
+        Kind::OtherCluster(v1::OtherCluster { cluster_id: own.get(), expected: 7, ..v1::OtherCluster::default() })
     );
     let status = within(node.cluster().status(naming("seven"))).await.expect_err("is refused");
     assert!(matches!(kind(&status), Kind::InvalidArgument(_)), "{status:?}");

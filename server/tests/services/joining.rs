@@ -2,13 +2,14 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use quipu_protocol::environment::{BoxFuture, Connection, Environment, Listener, Network};
-use quipu_sdk::{Client, ClientConfig, ClusterId, Founding};
-use quipu_server::Server;
+use quipu_sdk::{Client, ClientConfig, ClusterId, ClusterMismatch, Founding};
 use quipu_server::config::Draft;
-use quipu_storage::MemoryDisk;
+use quipu_server::{NodeEnvironment, Server};
+use quipu_storage::{Kv, MemoryDisk, MemoryKv};
 
 use crate::node::{environment, outside, within};
 
@@ -64,6 +65,12 @@ impl Site {
         let config = draft.host_name(format!("quipu-{host}")).toml(SHARED).and_then(Draft::validate);
         let outside = outside(&self.environment, Arc::new(MemoryDisk::new(host)));
         Server::start(config.expect("is valid"), outside).await.expect("the node starts")
+    }
+
+    /// Returns a client of the first host.
+    fn client(&self, cluster_name: Option<&str>) -> Client {
+        let config = ClientConfig::new(["quipu-1:7001"]).cluster_name(cluster_name.map(str::to_owned));
+        Client::new(config, self.environment.clone()).expect("a client")
     }
 
     async fn ask_to_found(&self, host: u64, nodes: u32) -> Founding {
@@ -174,6 +181,92 @@ async fn stale_address_does_not_lead_a_new_node_into_a_cluster_with_another_name
     waits_for(&nameless, r#"has the cluster_name "staging", and this node """#).await;
     let member = site.start_as(4, Draft::new().cluster_name("staging")).await;
     assert_eq!(cluster_of(&member).await, cluster);
+}
+
+#[tokio::test]
+async fn client_with_a_name_neither_founds_nor_uses_a_cluster_with_another_one() {
+    let site = Site::new();
+    site.publish(&[1]);
+    let first = site.start_as(1, Draft::new().cluster_name("staging")).await;
+    let config = ClientConfig::new(["quipu-1:7001"]).cluster_name("payments".to_owned());
+    let stranger = Client::new(config.retry_timeout(Duration::ZERO), site.environment.clone()).expect("a client");
+    let expected = ClusterMismatch::Named { address: "quipu-1:7001".into(), found: "staging".into() };
+    let refusal = within(stranger.create_cluster(Some(1))).await.expect_err("it has another name");
+    assert!(format!("{refusal:?}").contains(&format!("{expected:?}")), "{refusal:?}");
+
+    let cluster = site.found(1, 1).await;
+    cluster_of(&first).await;
+    let refusal = within(stranger.status()).await.expect_err("it has another name");
+    assert!(refusal.has_no_side_effects() && format!("{refusal:?}").contains(&format!("{expected:?}")), "{refusal:?}");
+    assert_eq!(within(site.client(Some("staging")).status()).await.expect("a status").cluster, cluster);
+}
+
+#[tokio::test]
+async fn member_survives_that_the_address_of_its_peer_leads_to_a_cluster_with_another_name() {
+    let site = Site::new();
+    site.publish(&[1, 2]);
+    let start = async |host: u64, name: &str, disk: &Arc<MemoryDisk>, kv: &Arc<MemoryKv>| {
+        let draft = Draft::new().cluster_name(name).host_name(format!("quipu-{host}"));
+        let config = draft.toml(SHARED).and_then(Draft::validate).expect("is valid");
+        let kv: Arc<dyn Kv> = Arc::<MemoryKv>::clone(kv);
+        let outside = NodeEnvironment {
+            kv: Arc::new(move || Ok(Arc::clone(&kv))),
+            ..outside(&site.environment, Arc::clone(disk))
+        };
+        within(Server::start(config, outside)).await.expect("the node starts")
+    };
+    let empty = |seed| (Arc::new(MemoryDisk::new(seed)), Arc::new(MemoryKv::new()));
+    let [of_member, of_peer, of_first_stranger, of_second_stranger] = [1, 2, 3, 4].map(empty);
+
+    // Two clusters have the same addresses, one after the other. Node 2 of the second one stays.
+    for (name, first, second) in
+        [("payments", &of_member, &of_peer), ("staging", &of_first_stranger, &of_second_stranger)]
+    {
+        let servers = [start(1, name, &first.0, &first.1).await, start(2, name, &second.0, &second.1).await];
+        site.found(1, 2).await;
+        for server in &servers {
+            cluster_of(server).await;
+        }
+        tokio::join!(servers[0].shutdown(), servers[1].shutdown());
+    }
+    let stranger = start(2, "staging", &of_second_stranger.0, &Arc::new(of_second_stranger.1.copy(0))).await;
+    let member = start(1, "payments", &of_member.0, &Arc::new(of_member.1.copy(0))).await;
+    // A node that suspects its directory ends after 3 s.
+    let failure = site.environment.clock.timeout(Duration::from_secs(6), member.failed()).await;
+    assert!(failure.is_err(), "{failure:?}");
+
+    stranger.shutdown().await;
+    let peer = start(2, "payments", &of_peer.0, &Arc::new(of_peer.1.copy(0))).await;
+    assert_eq!(cluster_of(&member).await, cluster_of(&peer).await);
+}
+
+#[tokio::test]
+async fn status_names_a_member_of_the_cluster_whose_place_a_new_one_has_taken() {
+    let site = Site::new();
+    site.publish(&[1, 2]);
+    let first = site.start(1).await;
+    let second = site.start(2).await;
+    let former = site.found(1, 2).await;
+    cluster_of(&first).await;
+    cluster_of(&second).await;
+
+    // A node without peers and without an address to join founds a cluster by itself.
+    first.shutdown().await;
+    let config = Draft::new().node(1).advertise("quipu-1:7001").set("raft.founding_delay_ms", 0);
+    let config = config.and_then(Draft::validate).expect("is valid");
+    let other_disk = outside(&site.environment, Arc::new(MemoryDisk::new(11)));
+    let usurper = Server::start(config, other_disk).await.expect("the node starts");
+    assert_ne!(cluster_of(&usurper).await, former);
+    let client = site.client(None);
+    let caller = within(async {
+        loop {
+            if let Some(caller) = client.status().await.expect("a status").nodes.remove(0).foreign_caller {
+                return caller;
+            }
+        }
+    });
+    let caller = caller.await;
+    assert_eq!((caller.node.get(), caller.cluster, caller.address.as_str()), (2, former, "quipu-2:7001"));
 }
 
 #[tokio::test]

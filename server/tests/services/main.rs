@@ -12,6 +12,7 @@ mod joining;
 mod kafka;
 mod lifecycle;
 mod log_ids;
+mod memory;
 mod node;
 mod operator;
 mod other_builds;

@@ -1,4 +1,4 @@
-//! A cluster spreads, restores and balances its replicas by itself. The commands are those of `docs/scaling.md`.
+//! A cluster spreads, restores and balances its replicas by itself. The commands are those of `docs/operate/balance.md`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Replicas and leaderships move between nodes. The commands are those of `docs/scaling.md`.
+//! Replicas and leaderships move between nodes. The commands are those of `docs/operate/move-a-log.md`.
 
 use std::path::Path;
 

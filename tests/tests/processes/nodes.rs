@@ -1,4 +1,4 @@
-//! Nodes join and leave a cluster while clients use it. The commands are those of `docs/scaling.md`.
+//! Nodes join and leave a cluster while clients use it. The commands are those of `docs/operate/scaling.md`.
 
 use std::collections::BTreeSet;
 

@@ -21,8 +21,11 @@ pub(super) fn program(connection: &ConnectionFlags) -> io::Result<Vec<String>> {
 /// working directory, and a profile may later name another cluster. The server's environment variables can still add a
 /// login.
 fn connection_arguments(values: Profile, timeout: Option<Duration>) -> io::Result<Vec<String>> {
-    let Profile { bootstrap, certs, user, secret_file, oauth_token_file } = values;
+    let Profile { bootstrap, cluster_name, certs, user, secret_file, oauth_token_file } = values;
     let mut words = vec![format!("--profile={NO_PROFILE}"), format!("--bootstrap={}", bootstrap.join(","))];
+    if let Some(name) = cluster_name {
+        words.push(format!("--cluster-name={name}"));
+    }
     if let Some(certs) = certs {
         words.push(format!("--certs={}", text(path::absolute(certs)?)?));
     }
@@ -54,6 +57,7 @@ mod tests {
     fn connection_is_repeated_without_a_profile_or_a_relative_path() {
         let values = Profile {
             bootstrap: vec!["a:1".to_owned(), "b:2".to_owned()],
+            cluster_name: Some("n".to_owned()),
             certs: Some("/c".into()),
             user: Some("ann".to_owned()),
             secret_file: Some("secret".into()),
@@ -62,6 +66,9 @@ mod tests {
         let repeated = connection_arguments(values, Some(Duration::from_secs(9))).expect("valid").join(" ");
         let secret_file = env::current_dir().expect("exists").join("secret");
         let login = format!("--user=ann --secret-file={}", secret_file.display());
-        assert_eq!(repeated, format!("--profile=none --bootstrap=a:1,b:2 --certs=/c {login} --timeout=9"));
+        assert_eq!(
+            repeated,
+            format!("--profile=none --bootstrap=a:1,b:2 --cluster-name=n --certs=/c {login} --timeout=9")
+        );
     }
 }

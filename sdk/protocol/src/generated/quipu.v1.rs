@@ -566,7 +566,7 @@ pub mod checkpoint_refused {
 /// The call is for another cluster than that of the node (metadata `quipu-cluster-id`):
 /// the address belongs to a node of another cluster now. Nothing was changed. The client
 /// must not continue at this address.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OtherCluster {
     /// Cluster of the node.
     #[prost(uint64, tag = "1")]
@@ -577,6 +577,10 @@ pub struct OtherCluster {
     /// True if the node's cluster was recovered from that one.
     #[prost(bool, tag = "3")]
     pub is_recovered: bool,
+    /// The node's `cluster_name`, which may be empty. Set only if it differs from the call's
+    /// metadata `quipu-cluster-name`. The other fields are then 0.
+    #[prost(string, optional, tag = "4")]
+    pub name: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// An active hold: a cursor keeps the records of its log from an offset on.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4600,6 +4604,9 @@ pub struct NodeStatus {
     /// Set while it leaves its leaderships to other nodes, because it keeps failing.
     #[prost(message, optional, tag = "9")]
     pub probation: ::core::option::Option<Probation>,
+    /// Set if a node of another cluster has called it as a peer in the last 10 seconds.
+    #[prost(message, optional, tag = "10")]
+    pub foreign_caller: ::core::option::Option<ForeignCaller>,
 }
 /// Nested message and enum types in `NodeStatus`.
 pub mod node_status {
@@ -4652,6 +4659,16 @@ pub mod node_status {
         }
     }
 }
+/// A node of another cluster with the same `cluster_name`, or likewise without one.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForeignCaller {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(uint64, tag = "2")]
+    pub cluster_id: u64,
+    #[prost(string, tag = "3")]
+    pub address: ::prost::alloc::string::String,
+}
 /// The time for which a node that keeps failing leads only what no other node can lead.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Probation {
@@ -4687,6 +4704,9 @@ pub struct NodeSecurity {
     /// SHA-256 of the SubjectPublicKeyInfo in the node's certificate.
     #[prost(bytes = "bytes", tag = "5")]
     pub key_id: ::prost::bytes::Bytes,
+    /// True if that key is revoked, so that peers refuse the node's new connections.
+    #[prost(bool, tag = "6")]
+    pub is_key_revoked: bool,
 }
 /// A file system with too little free space.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4817,6 +4837,9 @@ pub mod cluster_client {
     /// the decimal number that Status returned as `cluster_id` at the first contact. A node of
     /// another cluster then rejects the call with OtherCluster, instead of using its own logs
     /// of the same names. Calls without it are accepted.
+    ///
+    /// The metadata `quipu-cluster-name` protects the first contact too: a node with another
+    /// `cluster_name`, or with none, rejects the call with OtherCluster.
     #[derive(Clone, Debug)]
     pub struct ClusterClient(grpc::Client);
     impl ClusterClient {
@@ -4934,6 +4957,9 @@ pub mod cluster_server {
     /// the decimal number that Status returned as `cluster_id` at the first contact. A node of
     /// another cluster then rejects the call with OtherCluster, instead of using its own logs
     /// of the same names. Calls without it are accepted.
+    ///
+    /// The metadata `quipu-cluster-name` protects the first contact too: a node with another
+    /// `cluster_name`, or with none, rejects the call with OtherCluster.
     pub trait Cluster: Send + Sync + 'static {
         /// Creates a log. Succeeds if it exists with an equal configuration.
         fn create_log(

@@ -339,6 +339,7 @@ refusals! {
             cluster_id: cluster.get(),
             expected: expected.get(),
             is_recovered,
+            name: None,
         },
         status: FailedPrecondition, retry: OtherNode, changed: Nothing,
         message: format!("node {node} belongs to cluster {cluster}, and the call is for cluster {expected}");
@@ -378,6 +379,13 @@ impl v1::Error {
     /// The log has `limit` active producers, and accepts no other one. `why` says what to do.
     pub fn too_many_producers(limit: u64, why: impl ToString) -> Self {
         Self::new(why, Kind::Overloaded(v1::Overloaded { bound: "max_producers".to_owned(), limit }))
+    }
+
+    /// A call for the cluster with the name `expected` has reached `node`, whose cluster has the name `name`.
+    pub fn other_cluster_name(node: NodeId, name: &str, expected: &str) -> Self {
+        let why = format!("node {node} has the cluster_name {name:?}, and the call is for {expected:?}");
+        let other = v1::OtherCluster { name: Some(name.to_owned()), ..v1::OtherCluster::default() };
+        Self::new(why, Kind::OtherCluster(other))
     }
 
     /// The logs that the user may write to have `stored` bytes on this node, and its quota is `limit`.

@@ -24,6 +24,9 @@ pub use accepted::{Incoming, closed_when, incoming};
 /// Metadata key of the cluster that a call is for, as a decimal number.
 pub const CLUSTER_ID: &str = "quipu-cluster-id";
 
+/// Metadata key of the `cluster_name` that the node has to have for a call.
+pub const CLUSTER_NAME: &str = "quipu-cluster-name";
+
 /// Maximum size of a flow-control window in HTTP/2, bytes.
 pub const MAX_WINDOW_BYTES: u32 = (1 << 31) - 1;
 

@@ -154,7 +154,7 @@ fn for_each_http_version(mut config: ServerConfig) -> [Arc<ServerConfig>; 2] {
 }
 
 /// Returns ring's algorithms, with the fastest cipher and the fastest key exchange first.
-#[expect(deprecated, reason = "ring has no post-quantum key exchange, which docs/security.md says")]
+#[expect(deprecated, reason = "ring has no post-quantum key exchange, which docs/reference/security.md says")]
 pub(super) fn provider() -> Arc<CryptoProvider> {
     use ring::cipher_suite::{TLS13_AES_128_GCM_SHA256, TLS13_AES_256_GCM_SHA384, TLS13_CHACHA20_POLY1305_SHA256};
     use ring::kx_group::{SECP256R1, SECP384R1, X25519};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quipu_output::{counted, grouped};
-use quipu_sdk::{ByteCount, GroupProblems, LogSummary, StateReportKind, TimeSpan, Timestamp};
+use quipu_sdk::{ByteCount, GroupProblems, LogId, LogSummary, StateReportKind, TimeSpan, Timestamp};
 
 use super::finding::Finding;
 use super::finding::Severity::{Problem, Warning};
@@ -46,17 +46,26 @@ fn majorities(Survey { status, .. }: &Survey) -> Vec<Finding> {
     let mut findings = Vec::new();
     if status.lost.count > 0 {
         let title = format!("lost for good: {}", names(&status.lost));
-        let reason = "A majority of the replicas is gone. Restore a backup, or save what is left.";
+        let reason = "A majority of the replicas is gone. Restore a backup, or save what is left (docs/operate/failures/lost-logs.md).";
         findings.push(Problem.of("lost", "", title).advice(reason, "quipu status"));
     }
     if status.without_majority.count > 0 {
         let title = format!("without a majority: {}", names(&status.without_majority));
-        let reason = "Appends fail until the nodes return. Only if they never will:";
-        findings.push(Problem.of("majority", "", title).advice(reason, "quipu recover --help"));
+        // A recovery replaces the whole cluster, which is out of proportion while its catalog works.
+        let is_catalog_affected = status.without_majority.first.iter().any(|group| group.group == LogId::CATALOG.get());
+        let (reason, command) = if is_catalog_affected {
+            ("Appends fail until the nodes return. Only if they never will:", "quipu recover --help")
+        } else {
+            (
+                "Appends fail until the nodes return. If they never will, see docs/operate/replace-node.md.",
+                "quipu status",
+            )
+        };
+        findings.push(Problem.of("majority", "", title).advice(reason, command));
     }
     if status.zone_risks.count > 0 {
         let title = format!("dependent on one zone: {}", names(&status.zone_risks));
-        let reason = "Its failure would take their majority. Provide nodes in three zones, then:";
+        let reason = "If that zone fails, these logs lose their majority. Provide nodes in three zones, then:";
         findings.push(Warning.of("zones", "", title).advice(reason, "quipu rebalance"));
     }
     findings
@@ -84,7 +93,7 @@ fn copies(survey: &Survey) -> Vec<Finding> {
         let finding = Warning.of("copies", "", format!("the cluster has only {}", counted(nodes, "node", "nodes")));
         let peer = survey.status.nodes.first().map_or("ADDRESS", |node| &node.address);
         return vec![finding.advice(
-            "A log needs three to outlast the failure of one. On a further machine:",
+            "A log needs three nodes to survive the failure of one. On a further machine, run:",
             format!("quipu serve --node-id ID --listen ADDRESS --data-dir DIR --join {}", quoted(peer)),
         )];
     }
@@ -113,7 +122,7 @@ fn growth(survey: &Survey) -> Vec<Finding> {
 
     let title = format!("{} has no retention, and a disk will be full on {full_at:.10}", log.name);
     let reason = format!(
-        "It has grown by {} a day, the most of the logs without one. A limit deletes its oldest records in time.",
+        "It grows by {} a day, faster than any other log without retention. A limit deletes its oldest records.",
         ByteCount(bytes_per_day)
     );
     // If each growing log had a limit like this one, together they would grow by half of the free space.
@@ -279,7 +288,7 @@ fn transaction(survey: &Survey) -> Vec<Finding> {
     );
     vec![if transaction.state.is_ending() {
         finding.advice(
-            "Its outcome is final, but one of its logs does not store it. Find that log:",
+            "Its outcome is decided, but one of its logs has not stored the outcome yet. Find that log:",
             command_line("transaction describe", &[id], ""),
         )
     } else {

@@ -151,7 +151,7 @@ fn sasl_plaintext((node, listener): OnNode<'_>, site: &Site) -> Option<Finding> 
     let name = &listener.name;
     Some(Warning.of("sasl-plaintext", name, format!("the listener {name} accepts logins without TLS")).advice(
         "Anybody on its network can read records, tokens and the passwords of PLAIN, and take over connections. Move \
-         its clients to SASL_SSL. Then remove it from each node, and restart that.",
+         its clients to SASL_SSL. Then remove it from each node, and restart the node.",
         filled(&site.restart_command, node),
     ))
 }
@@ -163,7 +163,7 @@ fn tls12((node, listener): OnNode<'_>, site: &Site) -> Option<Finding> {
     let name = &listener.name;
     Some(Warning.of("tls12", name, format!("the listener {name} accepts TLS 1.2")).advice(
         "That version sends the certificates of clients unencrypted. Once all clients have TLS 1.3, remove allow_tls12 \
-         from each node, and restart that.",
+         from each node, and restart the node.",
         filled(&site.restart_command, node),
     ))
 }

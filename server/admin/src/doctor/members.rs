@@ -1,11 +1,12 @@
-//! Checks of the cluster's members: nodes that wait to join, and nodes that are drained.
+//! Checks of the cluster's members: nodes that wait to join, nodes that are drained, and nodes of a second cluster.
 
 use quipu_output::counted;
-use quipu_sdk::{NodePhase, NodePlacement, WaitingNode};
+use quipu_sdk::{ForeignCaller, NodePhase, NodePlacement, WaitingNode};
 
 use super::finding::Finding;
 use super::finding::Severity::{Problem, Warning};
 use super::survey::Survey;
+use crate::escape::quoted;
 use crate::status::waiting;
 
 /// Number of replicas that a new log gets if the cluster has enough active nodes.
@@ -15,7 +16,32 @@ pub(super) fn check(survey: &Survey) -> Vec<Finding> {
     let mut findings: Vec<Finding> = survey.status.waiting_nodes.iter().map(waiting_node).collect();
     findings.extend(survey.placement.iter().filter_map(|node| drained(node, survey)));
     findings.extend(blocked_moves(survey));
+    findings.extend(second_cluster(survey));
     findings
+}
+
+/// Reports that the node which has answered belongs to no cluster. No other check makes sense then.
+pub(super) fn no_cluster(survey: &Survey) -> Option<Finding> {
+    if survey.status.cluster.get() != 0 {
+        return None;
+    }
+    Some(Problem.of("no-cluster", "", "the node that has answered belongs to no cluster").advice(
+        "Its data directory is empty. If the cluster has existed, mount the former ones. Only for a new cluster:",
+        "quipu init --help",
+    ))
+}
+
+/// Reports a node of another cluster that takes nodes of this one for its peers.
+fn second_cluster(survey: &Survey) -> Option<Finding> {
+    let ForeignCaller { node, cluster, address, .. } =
+        survey.status.nodes.iter().find_map(|node| node.foreign_caller.as_ref())?;
+    let title =
+        format!("node {node} at {address} belongs to cluster {cluster}, and calls this cluster's nodes as its peers");
+    Some(Problem.of("second-cluster", node, title).advice(
+        "If this cluster has taken that one's place by mistake, stop it, and start its nodes with their former data \
+         directories. Otherwise stop that node.",
+        format!("quipu status --bootstrap {}", quoted(address)),
+    ))
 }
 
 /// Reports a node that cannot join without an operator.

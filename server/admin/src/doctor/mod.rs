@@ -21,6 +21,9 @@ pub use self::survey::{Scope, Survey};
 
 /// Returns the findings of all checks, the most severe first.
 pub fn findings(survey: &Survey, site: &Site) -> Vec<Finding> {
+    if let Some(finding) = members::no_cluster(survey) {
+        return vec![finding];
+    }
     let mut findings = nodes::check(survey, site);
     findings.extend(members::check(survey));
     findings.extend(listeners::check(survey, site));

@@ -24,7 +24,7 @@ const MIN_SYNCING_MS: u64 = 5_000;
 
 /// A check of one node. It returns `None` if it finds nothing to report.
 type Check = fn(&NodeStatus, &Survey, &Site) -> Option<Finding>;
-const CHECKS: [Check; 14] = [
+const CHECKS: [Check; 15] = [
     outage,
     cut_link,
     unreliable,
@@ -36,6 +36,7 @@ const CHECKS: [Check; 14] = [
     archive,
     clock,
     certificate,
+    revoked_key,
     authority,
     plaintext,
     provider,
@@ -80,36 +81,41 @@ fn outage(node @ NodeStatus { id, address, .. }: &NodeStatus, survey: &Survey, s
             )
         }
         Outage::Frozen => Problem.of("frozen-node", id, format!("node {id} is down: its process is frozen")).advice(
-            format!("The machine answers, and {address} sends nothing. It is stopped, swapping or overloaded."),
+            format!(
+                "The machine answers, but {address} sends nothing. The process is stopped, swapping or overloaded."
+            ),
             restart,
         ),
         Outage::Certificate(error) => {
             Problem.of("invalid-certificate", id, format!("node {id} is down: its certificate is refused")).advice(
-                format!("The handshake fails with {error}. It needs no restart."),
+                format!("The handshake fails with {error}. The node picks up a new certificate without a restart."),
                 filled(&site.renew_command, node),
             )
         }
         Outage::Unreachable(error) => {
             Problem.of("unreachable-node", id, format!("node {id} is down: it cannot be reached")).advice(
-                format!("{address}: {error}. Check its machine and the network. If it is lost, see quipu node remove."),
+                format!("{address}: {error}. Check its machine and the network. If it is lost, see docs/operate/replace-node.md."),
                 restart,
             )
         }
-        Outage::CutOff => Problem
-            .of("cut-off-node", id, format!("node {id} runs, but does not answer its peers"))
-            .advice("It may be starting. Otherwise check its log, and the network between the nodes.", restart),
+        Outage::CutOff => {
+            Problem.of("cut-off-node", id, format!("node {id} runs, but does not answer its peers")).advice(
+                "It may be starting, or have another cluster_name. Check its log, and the network between the nodes.",
+                restart,
+            )
+        }
     })
 }
 
 /// Reports a node that leads nothing, because it keeps failing.
 fn unreliable(node: &NodeStatus, _: &Survey, _: &Site) -> Option<Finding> {
-    let advice = "Its log has a warning for each outage. Check its machine, its disk and its network.";
+    let advice = "Check its log, its machine, its disk and its network.";
     Some(Warning.of("unreliable-node", node.id, repeated_outages(node)?).advice(advice, "quipu status"))
 }
 
 /// Reports a node that reaches some of its peers only through other nodes.
 fn cut_link(node: &NodeStatus, _: &Survey, _: &Site) -> Option<Finding> {
-    let advice = "Their traffic depends on the node in between. Check the network, and stop no node until then.";
+    let advice = "Their traffic depends on the node in between. Repair the network, and stop no node until then.";
     Some(Problem.of("cut-link", node.id, cut_links(node)?).advice(advice, "quipu status"))
 }
 
@@ -130,7 +136,7 @@ fn full_disk(node: &NodeStatus, survey: &Survey, _: &Site) -> Option<Finding> {
     let size = ByteCount(largest.bytes);
     Some(match &largest.hold {
         Some(hold) => finding.advice(
-            format!("A hold keeps most of {log}, which has {size}. Without it, its reader may have to resync."),
+            format!("A hold keeps most of {log}, which has {size}. If you release it, its reader may have to resync."),
             command_line("cursor release", &[log, &hold.cursor], ""),
         ),
         None => finding.advice(
@@ -182,7 +188,7 @@ fn slow_disk(NodeStatus { id, disk_stalled, .. }: &NodeStatus, survey: &Survey, 
         Warning.of("slow-fsync", id, format!("an fsync on node {id} takes about {mean_fsync_ms} ms"))
     };
     Some(finding.advice(
-        "Appends wait for the disks of a majority. Relieve this one, or move its replicas to a further node.",
+        "Appends wait for the disks of a majority. Reduce the load on this disk, or move its replicas to another node.",
         format!("quipu node drain {id}"),
     ))
 }
@@ -224,7 +230,7 @@ fn tiers(survey: &Survey) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (log, loss) in archive_losses(&survey.status.nodes) {
         findings.push(Problem.of("lost-records", &log, loss).advice(
-            "Readers fail there. Without a backup of these records, see quipu tier accept-loss.",
+            "Readers fail at these offsets. Without a backup of these records, see quipu tier accept-loss.",
             command_line("tier refill", &[&log], "--store BACKUPS"),
         ));
     }
@@ -288,7 +294,18 @@ fn clock(node: &NodeStatus, survey: &Survey, _: &Site) -> Option<Finding> {
 fn certificate(node: &NodeStatus, survey: &Survey, site: &Site) -> Option<Finding> {
     let end = near_end(node.security?.certificate_expires_at, survey.now)?;
     Some(Warning.of("certificate", node.id, format!("the certificate of node {} {end}", node.id)).advice(
-        "Peers and clients refuse an expired one. A new one needs no restart.",
+        "Peers and clients refuse an expired certificate. The node picks up a new one without a restart.",
+        filled(&site.renew_command, node),
+    ))
+}
+
+/// Reports a node that has loaded a certificate with a revoked key. It works only until its connections end.
+fn revoked_key(node: &NodeStatus, _: &Survey, site: &Site) -> Option<Finding> {
+    if !node.security?.is_key_revoked {
+        return None;
+    }
+    Some(Problem.of("revoked-key", node.id, format!("node {} uses a revoked key", node.id)).advice(
+        "Its peers refuse its new connections. A certificate with a new key needs no restart.",
         filled(&site.renew_command, node),
     ))
 }
@@ -296,11 +313,10 @@ fn certificate(node: &NodeStatus, survey: &Survey, site: &Site) -> Option<Findin
 /// Reports a node whose CA has expired, or will soon.
 fn authority(node: &NodeStatus, survey: &Survey, _: &Site) -> Option<Finding> {
     let end = near_end(node.security?.authority_expires_at, survey.now)?;
-    Some(
-        Warning
-            .of("authority", node.id, format!("the CA of node {} {end}", node.id))
-            .advice("All certificates end with it. Its replacement has several steps.", "quipu certs rotate-ca --help"),
-    )
+    Some(Warning.of("authority", node.id, format!("the CA of node {} {end}", node.id)).advice(
+        "All certificates expire with the CA. Replacing it takes several steps.",
+        "quipu certs rotate-ca --help",
+    ))
 }
 
 /// Reports a node that has TLS, but also accepts clients without it.
@@ -309,7 +325,7 @@ fn plaintext(node: &NodeStatus, _: &Survey, site: &Site) -> Option<Finding> {
         return None;
     }
     Some(Warning.of("plaintext", node.id, format!("node {} accepts clients without a login", node.id)).advice(
-        "They may do everything. Remove security.allow_plaintext, and restart it.",
+        "Such clients may do everything. Remove security.allow_plaintext, and restart the node.",
         filled(&site.restart_command, node),
     ))
 }

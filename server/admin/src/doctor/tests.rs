@@ -106,10 +106,24 @@ fn risks_of_nodes_are_found() {
         authority_expires_at = authority_expires_at
     );
     check(|survey| survey.status.nodes[1].security = Some(security), "$ renew 2");
+    let revoked = changed!(security, certificate_expires_at = authority_expires_at, is_key_revoked = true);
+    check(|survey| survey.status.nodes[1].security = Some(revoked), "uses a revoked key $ renew 2");
     check(
         |survey| last_node(survey).provider_failure.push_str("no answer"),
         "of the OpenID provider $ ssh n3 journalctl -u quipu",
     );
+}
+
+#[test]
+fn missing_cluster_and_second_cluster_are_found() {
+    check(|survey| survey.status = ClusterStatus::default(), "belongs to no cluster $ quipu init --help");
+    let caller = changed!(quipu_sdk::ForeignCaller::default(), node = NodeId::new(4), address = "n4:7001".to_owned());
+    let is_called = |survey: &mut Survey| {
+        for node in &mut survey.status.nodes {
+            node.foreign_caller = Some(caller.clone());
+        }
+    };
+    check(is_called, "as its peers $ quipu status --bootstrap n4:7001");
 }
 
 #[test]

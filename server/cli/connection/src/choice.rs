@@ -44,6 +44,7 @@ impl Choice {
         let text = |name: &str| value(name).map(|value| value.to_string_lossy().into_owned());
         let values = Profile {
             bootstrap: Vec::new(),
+            cluster_name: text("QUIPU_CLUSTER_NAME"),
             certs: value("QUIPU_CERTS").map(PathBuf::from),
             user: text("QUIPU_USER"),
             secret_file: value("QUIPU_SECRET_FILE").map(PathBuf::from),
@@ -70,6 +71,7 @@ impl Choice {
         };
         let values = Profile {
             bootstrap: if self.values.bootstrap.is_empty() { later.values.bootstrap } else { self.values.bootstrap },
+            cluster_name: self.values.cluster_name.or(later.values.cluster_name),
             certs: self.values.certs.or(later.values.certs),
             user: self.values.user.or(later.values.user),
             secret_file,
@@ -150,6 +152,7 @@ mod tests {
     fn saved() -> Profile {
         Profile {
             bootstrap: vec!["profile:1".to_owned()],
+            cluster_name: Some("profile".to_owned()),
             certs: Some("/profile".into()),
             user: Some("ann".to_owned()),
             secret_file: Some("/profile/secret".into()),
@@ -173,6 +176,7 @@ mod tests {
             [("QUIPU_CERTS", "/variable"), ("QUIPU_USER", "bob"), ("QUIPU_SECRET_FILE", "/variable/secret")];
         let flags = Profile {
             bootstrap: vec!["flag:1".to_owned()],
+            cluster_name: Some("flag".to_owned()),
             certs: Some("/flag".into()),
             user: Some("eve".to_owned()),
             secret_file: Some("/flag/secret".into()),

@@ -32,7 +32,8 @@ const MAX_SECRET_FILE_BYTES: u64 = 4_096;
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Connection to the cluster")]
 pub struct ConnectionFlags {
-    /// Addresses of nodes of the cluster: host:port,host:port,… One reachable node is enough.
+    /// Addresses of nodes of the cluster: host:port,host:port,… Use the ports of Quipu's own
+    /// protocol, such as 7001, and not those for Kafka's clients. One reachable node is enough.
     /// Required by every command that uses a cluster, unless a profile has them.
     #[arg(
         long,
@@ -52,8 +53,12 @@ pub struct ConnectionFlags {
     #[arg(long, global = true, value_name = "DURATION", value_parser = quipu_sdk::units::seconds_in(1..=86_400))]
     timeout: Option<Duration>,
     // A field's name is the id of its argument, and clap shares the value of a global argument with
-    // all arguments of that id. `certs` must have the id of the flag of `quipu serve`, which then
-    // replaces it. The others must differ from the ids of all commands.
+    // all arguments of that id. `cluster_name` and `certs` must have the ids of the flags of `quipu serve`,
+    // which then replace them. The others must differ from the ids of all commands.
+    /// Use only nodes with this cluster_name, so that a stale address cannot lead to another cluster.
+    /// Default: QUIPU_CLUSTER_NAME, then the profile, then any name.
+    #[arg(long, global = true, value_name = "NAME")]
+    cluster_name: Option<String>,
     /// Connect with TLS, and trust the CAs in ca.crt of this directory. Without --user, tls.crt and
     /// tls.key in it identify the user. Default: QUIPU_CERTS, then the profile, then no TLS.
     #[arg(long, global = true, value_name = "DIRECTORY", help_heading = LOGIN_HEADING)]
@@ -148,6 +153,7 @@ impl ConnectionFlags {
         environment: &Environment,
     ) -> Result<(ClientConfig, Environment), ConnectError> {
         let mut config = ClientConfig::new(choice.addresses()?);
+        config.cluster_name.clone_from(&choice.values.cluster_name);
         config.retry_timeout = self.timeout().unwrap_or(config.retry_timeout);
         if let Some(path) = choice.token_file()? {
             config.login = Some(token_file::login(path, environment)?);
@@ -173,6 +179,7 @@ impl ConnectionFlags {
     fn flags_or_variables(&self) -> Choice {
         let values = Profile {
             bootstrap: self.bootstrap.iter().map(|address| address.trim().to_owned()).collect(),
+            cluster_name: self.cluster_name.clone(),
             certs: self.certs.clone(),
             user: self.login_user.clone(),
             secret_file: self.login_secret_file.clone(),

@@ -36,12 +36,14 @@ pub struct Profiles {
     pub profiles: BTreeMap<String, Profile>,
 }
 
-/// Values of --bootstrap, --certs, --user, --secret-file and --oauth-token-file.
+/// Values of --bootstrap, --cluster-name, --certs, --user, --secret-file and --oauth-token-file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Profile {
     /// Addresses of nodes.
     pub bootstrap: Vec<String>,
+    /// Name that the nodes have to have for their cluster.
+    pub cluster_name: Option<String>,
     /// Directory of certificates.
     pub certs: Option<PathBuf>,
     /// Name of the user that logs in with a secret.
@@ -148,6 +150,7 @@ mod tests {
     fn profiles() -> Profiles {
         let production = Profile {
             bootstrap: vec!["db-1:7001".to_owned(), "db-2:7001".to_owned()],
+            cluster_name: Some("payments".to_owned()),
             certs: Some("/etc/quipu/a \"quoted\" name".into()),
             user: Some("ann@example.org".to_owned()),
             secret_file: Some("/etc/quipu/secret".into()),

@@ -41,7 +41,7 @@ use crate::partitions;
 /// Maximum number of lines that were read and are not acknowledged.
 const MAX_WAITING: usize = 100_000;
 
-/// Append lines to a log or a topic.
+/// Append lines to a log or a topic, like a console producer.
 ///
 /// Each line becomes one record. Its value is the line without the line feed: carriage returns are
 /// kept, and an empty line is an empty value. The last line needs no line feed. Lines are appended
@@ -52,14 +52,17 @@ const MAX_WAITING: usize = 100_000;
 /// are acknowledged, this prints `appended N records at FIRST..END`. If nodes fail meanwhile,
 /// appends are retried, and each record is stored once.
 ///
-/// If a line is rejected, the command ends with exit code 1: all earlier lines are stored. A log
-/// has no later one, and the error names the line to continue from. For a topic, see below.
+/// If a line is rejected, the command ends with exit code 1: all earlier lines are stored. In a
+/// log, no later line is stored, and the error names the line to continue from. For a topic, see
+/// below.
 ///
 /// The same happens if the file changes while it is read, or if COMMAND fails. An unfinished last line
-/// is not stored then. A pipe does not show that its writer has failed.
+/// is not stored then. The failure of a program that writes into a pipe cannot be detected, so prefer
+/// COMMAND.
 ///
 /// If a record is not acknowledged within --timeout, the command ends with exit code 3: the record
-/// is stored once or not at all. The error names the lines with an unknown outcome.
+/// is stored once or not at all. The error names the lines with an unknown outcome. The exit code
+/// is 4 if no node has accepted any record.
 ///
 /// In a topic, a record's key selects its partition, as in Kafka's Java client. Records without a
 /// key change the partition after each 16 KiB. Order is kept within each partition only: after a
@@ -92,8 +95,8 @@ pub(crate) struct AppendArguments {
     /// SEPARATOR is an error. Default: records have no key.
     #[arg(long, value_name = "SEPARATOR", allow_hyphen_values = true)]
     key_separator: Option<KeySeparator>,
-    /// Append a line whose value is TEXT without a value. In a compacted log, that deletes its key.
-    /// TEXT may be empty.
+    /// Treat the value TEXT as null: such a line becomes a tombstone. In a compacted log, that
+    /// deletes its key. TEXT may be empty.
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true, requires = "key_separator")]
     tombstone: Option<String>,
     /// Maximum number of records in a batch, at least 1. A batch is stored as a whole or not at

@@ -36,11 +36,11 @@ const MAX_FILE_BYTES: u64 = 256 << 20;
 
 /// Make logs, topics, users and the cluster's settings match one or more files.
 ///
-/// The files have the form that quipu export prints. Nothing of a kind changes if no file has its
-/// section. A setting that a table omits gets its default, except for replicas and max_batch_bytes,
-/// which stay. A user in a file has exactly the listed permissions. A new user has no secret: see
-/// quipu user rotate. The user that runs the command loses its own rights last. After an
-/// interruption, repeat the command.
+/// The files have the form that quipu export prints. If no file has a section, such as that of
+/// topics, nothing of that kind is changed. A setting that a table omits gets its default, except
+/// for replicas and max_batch_bytes, which stay. A user in a file has exactly the listed
+/// permissions. A new user has no secret: see quipu user rotate. The user that runs the command
+/// loses its own rights last. After an interruption, repeat the command.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -59,15 +59,15 @@ pub(crate) struct ApplyArguments {
     /// section are deleted: [logs], [topics] or [users]. Default: keep them.
     #[arg(long)]
     delete: bool,
-    /// Delete only this name, or with PREFIX* only the names that begin so. May be repeated. Default: all
-    /// names.
+    /// Delete only this name, or with PREFIX* only the names that begin with PREFIX. May be repeated.
+    /// Default: all names.
     #[arg(long, value_name = "NAME", requires = "delete")]
     scope: Vec<Scope>,
     /// Do not ask before deletions. Required for them if standard input is not a terminal. Needs --scope.
     #[arg(long, requires = "delete")]
     yes: bool,
-    /// Allow settings that keep less: a shorter retention, key compaction, fewer replicas. Default:
-    /// refuse all files.
+    /// Allow settings that keep less data: a shorter retention, key compaction, fewer replicas.
+    /// Default: change nothing if a file has such a setting.
     #[arg(long)]
     shorten: bool,
 }

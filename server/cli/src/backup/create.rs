@@ -29,13 +29,14 @@ const KEPT_INTERVAL: Duration = Duration::from_secs(3_600);
 pub(super) struct CreateArguments {
     /// Pattern of the logs and topics. Default: all of them, and the users.
     pattern: Option<LogPattern>,
-    /// Make a backup every 20 seconds. Of those older than an hour, one for each hour stays.
+    /// Make a backup every 20 seconds. Backups older than an hour are thinned out to one per hour.
     #[arg(long)]
     follow: bool,
     /// Copy everything again, and share no object with earlier backups.
     #[arg(long)]
     full: bool,
-    /// Use an empty store, although the cluster knows of a backup in it. That usually means a share that is not mounted.
+    /// Use an empty store, although the cluster has made a backup in it before. Check first that the store is not a
+    /// share that has failed to mount.
     #[arg(long)]
     new_store: bool,
     /// Read faster from busy nodes, at the cost of their latency. Implied by --follow.

@@ -14,7 +14,8 @@ use quipu_sdk::Timestamp;
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  quipu backup prune --keep 3 --keep-for 30d")]
 pub(super) struct PruneArguments {
-    /// Keep the newest N backups of each cluster and pattern. Those with a known problem do not count.
+    /// Keep the newest N backups of each cluster and pattern. Backups with a known problem do not
+    /// count.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     keep: Option<u64>,
     /// Keep the backups that are at most this much older than the newest one.

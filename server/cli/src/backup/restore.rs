@@ -31,7 +31,7 @@ pub(crate) struct RestoreArguments {
     /// Put this text before the name of each log, topic and consumer group, and restore no users.
     #[arg(long)]
     prefix: Option<String>,
-    /// End each log before this offset.
+    /// End each log before this offset. An offset inside an append restores only its first records.
     #[arg(long, value_name = "OFFSET", requires = "pattern")]
     until_offset: Option<u64>,
     /// Restore what the cluster had at this time, by the clocks of its nodes.
@@ -76,9 +76,14 @@ impl RestoreArguments {
         let outcome =
             if self.dry_run { backups.plan(client, &options).await } else { backups.restore(client, &options).await };
         bar.finish_and_clear();
-        let plan = outcome.map_err(explain)?;
+        let plan = outcome.map_err(|error| explain(error, self.omit_unknown))?;
         for note in &plan.notes {
             crate::report(note);
+        }
+        if let Some(offset) = self.until_offset {
+            crate::report(&format!(
+                "if offset {offset} is inside an append of several records, only its first ones are restored"
+            ));
         }
         if self.json {
             return Ok(output::print_json(&with_logs_to_json(&plan.backup, &plan.logs))?);
@@ -113,8 +118,11 @@ async fn newest(backups: &Backups) -> Result<Option<String>, Failure> {
 }
 
 /// Converts `error`, and adds advice if the backup does not cover the requested point.
-fn explain(error: BackupError) -> Failure {
+fn explain(error: BackupError, omits_unknown: bool) -> Failure {
     match error {
+        BackupError::NotOfThatPoint(_) if omits_unknown => Failure::Refused(format!(
+            "{error}\nNo log would be left. Choose another point, or an earlier backup with --id"
+        )),
         BackupError::NotOfThatPoint(_) => Failure::Refused(format!(
             "{error}\nChoose another point, restore a backup from before it, or leave these out with --omit-unknown"
         )),

@@ -60,7 +60,7 @@ pub(crate) struct TokensArguments {
 
 /// End a join token.
 ///
-/// A certificate that it has yielded stays valid: end that with `quipu certs revoke`.
+/// A certificate that was issued for it stays valid: revoke that with `quipu certs revoke`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

@@ -19,7 +19,7 @@ use crate::report;
 /// cannot be undone. The holder can get a new certificate, which has a new key.
 ///
 /// To replace a key that is in use, copy tls.crt, renew the certificate, and then revoke the copy.
-/// A key that several nodes are using is refused.
+/// A key that several nodes are using is refused, and so is the key in use of a certificate for all nodes.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

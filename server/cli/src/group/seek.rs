@@ -17,7 +17,7 @@ use super::CONCURRENT_LOGS;
 use super::consumers::number;
 use crate::read::Position;
 
-/// Set the offsets at which a consumer group continues in a topic.
+/// Reset the offsets at which a consumer group continues in a topic.
 ///
 /// Stop the group's consumers first: a group with members is refused. A group that does not exist is
 /// created. Prints the offset of each partition before and after the change. For the positions of a

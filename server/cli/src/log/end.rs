@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::log_argument::{self, LogArgument};
 
-/// Print a log's end: the offset of its next record.
+/// Print a log's end: the offset of its next record, or Kafka's high watermark.
 ///
 /// All records acknowledged so far are before this offset: the leader responds after a majority of
 /// the replicas has confirmed it. Pass the offset to `quipu read --at-least` to read these records

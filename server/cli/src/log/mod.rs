@@ -22,6 +22,9 @@ use self::settings::{AlterArguments, CreateArguments};
 use self::trim::TrimArguments;
 
 /// Create, change, list, describe, move, trim and delete logs.
+///
+/// A log is an ordered, replicated sequence of records, like one partition in Kafka. For several
+/// partitions under one name, see quipu topic.
 #[derive(Debug, Subcommand)]
 pub(crate) enum LogCommand {
     Create(CreateArguments),

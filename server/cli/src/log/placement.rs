@@ -28,11 +28,12 @@ pub(crate) struct MoveArguments {
     /// Node that gets one.
     #[arg(long, value_name = "N", value_parser = number, required_unless_present = "cancel")]
     to: Option<NodeId>,
-    /// Reverse the move in progress. A drain begins another one, unless its node is resumed.
+    /// Reverse the move in progress. If a drain has caused the move, it begins another one, unless
+    /// you run quipu node resume.
     #[arg(long, conflicts_with_all = ["from", "to"])]
     cancel: bool,
-    /// End once the cluster has accepted the request. It carries it out in any case, also if this command
-    /// is interrupted.
+    /// End once the cluster has accepted the request. The cluster carries it out in any case, even if
+    /// this command is interrupted.
     #[arg(long)]
     no_wait: bool,
 }

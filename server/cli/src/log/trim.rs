@@ -11,7 +11,7 @@ use quipu_sdk::{ByteCount, Checkpoint, Client, Hold, Offset, TrimError, Trimmed}
 use super::delete::ask;
 use crate::log_argument::{self, LogArgument};
 
-/// Delete the records of a log before an offset.
+/// Delete the records of a log before an offset, like kafka-delete-records.sh.
 ///
 /// The offset becomes the log's start. A start never moves backward or beyond the log's end; a
 /// repeated trim succeeds. A trim of records that cursors hold is rejected, and the error names

@@ -13,11 +13,11 @@ use super::{listed, number};
 use crate::moves::POLL_INTERVAL;
 use crate::report;
 
-/// Tell if nodes may stop without any log losing its majority.
+/// Check if nodes may stop without any log losing its majority.
 ///
-/// Changes nothing. Ends with 0 for yes. Ends with 1 for no, and names the logs. Nodes that are down, and
-/// replicas that have not caught up, do not count for a majority. The answer reserves nothing: ask once
-/// for all nodes that will stop together.
+/// Changes nothing. Exits with 0 for yes. Exits with 1 for no, and names the logs. Nodes that are down,
+/// and replicas that have not caught up, do not count for a majority. The answer reserves nothing: ask
+/// once for all nodes that will stop together.
 ///
 /// A log that is meant to have only one or two replicas is unavailable while any of its nodes is stopped.
 /// No wait would change that, so it is named, and the answer is still yes.

@@ -24,9 +24,10 @@ use crate::policy::{self, PolicyArguments};
 pub(crate) enum NodeCommand {
     /// List the nodes, and the moves of replicas between them.
     ///
-    /// A node is active (it gets replicas), draining, drained or removing. `replicas` counts those of
-    /// logs and coordinators; one that moves counts on both nodes. `leaders` counts those whose preferred
-    /// leader it is. A dead node has been silent for so long that others get its replicas.
+    /// A node is active (it gets replicas), draining, drained or removing. `replicas` counts its replicas
+    /// of logs and of coordinators. A replica that is moving counts on both nodes. `leaders` counts the
+    /// replicas that are preferred leaders. A node is dead if it has been silent for so long that its
+    /// replicas are restored on other nodes.
     List {
         /// Print one line of JSON.
         #[arg(long)]
@@ -34,7 +35,7 @@ pub(crate) enum NodeCommand {
     },
     /// Move all replicas and leaders off a node.
     ///
-    /// Ends with 0 once nothing depends on the node. It stays a member, and gets no replicas until
+    /// Exits with 0 once nothing depends on the node. It stays a member, and gets no replicas until
     /// `quipu node resume`. Refuses at once if no other node can take a replica, and names the logs.
     Drain(LeaveArguments),
     /// End the drain or the removal of a node, so that it gets replicas again.
@@ -53,8 +54,8 @@ pub(crate) enum NodeCommand {
     Remove(LeaveArguments),
     /// Remove a node, and move its replicas to a chosen one.
     ///
-    /// That one has to be a member: start it with `quipu serve --join` first. Logs that it has already, or
-    /// has no space for, go to other nodes.
+    /// The chosen node has to be a member: start it with `quipu serve --join` first. If it already has a
+    /// replica of a log, or has no space for one, that replica goes to another node.
     #[command(after_help = "Example:\n  quipu node replace 1 --with 4")]
     Replace {
         #[command(flatten)]
@@ -82,8 +83,8 @@ pub(crate) struct LeaveArguments {
     /// Number of the node.
     #[arg(value_parser = number)]
     node: NodeId,
-    /// End once the cluster has accepted the request. It carries it out in any case, also if this command
-    /// is interrupted. Otherwise the command waits without a time limit.
+    /// End once the cluster has accepted the request. The cluster carries it out in any case, even if
+    /// this command is interrupted. Otherwise the command waits without a time limit.
     #[arg(long)]
     no_wait: bool,
 }

@@ -208,7 +208,7 @@ fn clock_problem(node: &NodeStatus) -> Option<String> {
             let side = if ms < 0 { "behind" } else { "ahead of" };
             format!("its clock is {difference} {side} those of its peers (retention.max_clock_skew_ms)")
         }
-        None => "it cannot compare its clock, because no peer responds".to_owned(),
+        None => "it has not compared its clock with those of its peers lately".to_owned(),
     };
     Some(format!("node {} trims no log by age: {reason}", node.id))
 }

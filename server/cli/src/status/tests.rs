@@ -154,7 +154,7 @@ fn clock_that_delays_retention_is_explained() {
              (retention.max_clock_skew_ms)",
             "node 1 trims no log by age: its clock is 2 hours behind those of its peers \
              (retention.max_clock_skew_ms)",
-            "node 1 trims no log by age: it cannot compare its clock, because no peer responds",
+            "node 1 trims no log by age: it has not compared its clock with those of its peers lately",
         ]
     );
 }

@@ -15,8 +15,8 @@ use crate::log_argument::{self, LogArgument};
 
 /// Bring lost records back from backups.
 ///
-/// Checks the logs, and writes each lost object again from the newest backup that has its records. The nodes accept only
-/// exactly the bytes that were lost. The flags name the store of the backups.
+/// Checks the logs, and writes each lost object again from the newest backup that has its records. The nodes accept
+/// only exactly the bytes that were lost. --store and --key-file refer to the store of the backups.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  quipu tier refill events --store /mnt/backups")]
 pub(crate) struct RefillArguments {

@@ -11,7 +11,7 @@ use quipu_objects::Cloud;
 use quipu_output as output;
 use quipu_sdk::{Client, Environment, LogPattern, TierCheck};
 
-/// Check and mend the old records that logs have in the object store of the nodes.
+/// Check and repair tiered storage: the old records that have moved to an object store.
 #[derive(Debug, Subcommand)]
 pub(crate) enum TierCommand {
     /// Read every object of the logs, and name the offsets of those that are missing or damaged.
@@ -32,7 +32,8 @@ pub(crate) enum TierCommand {
     AcceptLoss(mend::AcceptLossArguments),
     /// Encrypt all objects of the logs with the first key of the nodes.
     ///
-    /// All nodes have to run, and their key files have to begin with the same key. After a success, they need no other.
+    /// All nodes have to run, and their key files have to begin with the same key. Once the command has succeeded, the
+    /// nodes no longer need the other keys.
     Rekey,
     Adopt(mend::AdoptArguments),
 }

@@ -252,6 +252,7 @@ impl View<'_> {
         grid.draw(area, buffer);
         if logs.is_empty() {
             let hint = match self.ui.filter() {
+                "" if figures.all_logs > 0 => "the nodes cannot list the logs now: see quipu status".to_owned(),
                 "" => "no logs yet: quipu log create NAME".to_owned(),
                 filter => format!("no log's name contains {filter:?}"),
             };

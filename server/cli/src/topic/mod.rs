@@ -81,7 +81,8 @@ pub(crate) struct AlterArguments {
     /// A setting by Kafka's name, such as segment.bytes=1MiB. The value default resets it. May be repeated.
     #[arg(long = "property", value_name = "NAME=VALUE", value_parser = property::property)]
     properties: Vec<(String, String)>,
-    /// Remove a property. A setting of the logs that it has determined keeps its value. May be repeated.
+    /// Remove a setting by Kafka's name. The corresponding setting of the partitions keeps its value.
+    /// May be repeated.
     #[arg(long, value_name = "NAME")]
     remove_property: Vec<String>,
     /// Do not ask before a default of the cluster shortens the retention. Required for that if
@@ -103,7 +104,7 @@ pub(crate) struct ListArguments {
 
 /// Show a topic's configuration, and the nodes and offsets of its partitions.
 ///
-/// Wakes no log. `quipu log describe TOPIC/0` shows more about one partition.
+/// Idle partitions stay asleep. `quipu log describe TOPIC/0` shows more about one partition.
 #[derive(Debug, Args)]
 pub(crate) struct DescribeArguments {
     /// The topic's name.

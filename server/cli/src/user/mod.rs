@@ -123,7 +123,8 @@ pub(crate) struct QuotaArguments {
     /// The user's name.
     #[arg(required_unless_present = "default")]
     name: Option<UserName>,
-    /// The default quotas instead of a user's. Each holds for all users that have not set it, except admin.
+    /// Show or change the default quotas instead of a user's. A default applies to all users without a
+    /// value of their own, except admin.
     #[arg(long, conflicts_with = "name")]
     default: bool,
     #[command(flatten)]

@@ -20,6 +20,9 @@
 //! This node could not reach a majority of its cluster, whichever nodes start later. One peer
 //! of its own cluster outweighs all others, and after one such answer the node stops checking.
 //!
+//! A node of another cluster that also has another `cluster_name` counts as silent. Its address is stale, which says
+//! nothing about this node's data directory.
+//!
 //! # After a recovery
 //! A node also ends if a recovered cluster answers at the address of one of its peers: an operator
 //! has put it in the place of the node's cluster. It asks when it starts, and when a recovered node
@@ -129,7 +132,7 @@ struct Suspicion {
 async fn ask_until(context: &NodeContext, wait: Wait, enough: impl Fn(&PeerClusters) -> bool) -> Result<(), Fatal> {
     let clock = context.clock();
     let own = context.peers().cluster().unwrap_or_default();
-    let origins = context.peers().me().recovered_from;
+    let Introduction { recovered_from: origins, cluster_name, .. } = context.peers().me();
     let mut reported = BTreeMap::new();
     let mut suspicion: Option<Suspicion> = None;
     while !context.peers().others().is_empty() {
@@ -137,6 +140,7 @@ async fn ask_until(context: &NodeContext, wait: Wait, enough: impl Fn(&PeerClust
         for (peer, answer) in &answers {
             check_not_recovered(own, *peer, answer)?;
         }
+        answers.retain(|_, answer| answer.cluster_id == own.get() || answer.cluster_name == cluster_name);
         let mut in_former_cluster = foreign_peers(own, &answers);
         in_former_cluster.retain(|_, cluster| origins.contains(&cluster.get()));
         answers.retain(|other, _| !in_former_cluster.contains_key(other));

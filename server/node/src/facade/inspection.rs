@@ -85,6 +85,12 @@ impl RaftNode {
         context.peers().copy_pace().is_busy(context.clock().monotonic())
     }
 
+    /// True if this node has sent a part of a copy for a new replica within the last second.
+    pub fn sends_copies(&self) -> bool {
+        let context = &self.parts.context;
+        context.peers().copy_pace().is_copying(context.clock().monotonic())
+    }
+
     /// Number of replicas that sleep here.
     pub fn sleeping_count(&self) -> usize {
         self.parts.table.lock().sleeping().len()

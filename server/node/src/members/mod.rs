@@ -192,6 +192,11 @@ impl Members {
             let message = format!("node {} belongs to another cluster, {}", from.node, ClusterId::new(from.cluster_id));
             return Err(refusal(Reason::OtherCluster, message));
         }
+        // The address may have passed to this node since the caller has compared the names.
+        let name = &self.context.config().bootstrap.cluster_name;
+        if from.cluster_id == 0 && from.cluster_name != *name {
+            return Err(refusal(Reason::NotNow, format!("it has another cluster_name, {name:?}")));
+        }
         self.context.peers().record_start(&from)?;
         let not_now = |error: CatalogError| {
             let why = self.could_not_join(&from).unwrap_or_else(|| error.to_string());

@@ -57,7 +57,9 @@ impl Reports {
     /// Groups that would have no majority after the loss of one zone.
     pub(super) fn zone_risks(&self) -> GroupProblems {
         let risks = self.catalog.view(|catalog| {
-            let logs = catalog.logs().iter().map(|(id, log)| (*id, log.established().collect::<Vec<_>>()));
+            // No placement can protect a log with one replica.
+            let replicated = catalog.logs().iter().filter(|(_, log)| log.wanted.len() > 1);
+            let logs = replicated.map(|(id, log)| (*id, log.established().collect::<Vec<_>>()));
             let groups =
                 catalog.has_zones().then(|| [(LogId::CATALOG, catalog.voters().collect())].into_iter().chain(logs));
             let mut risks = groups.into_iter().flatten().filter_map(|(id, nodes)| {

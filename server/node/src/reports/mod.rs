@@ -148,11 +148,15 @@ impl Reports {
             catalog.origins().last().map(|origin| (origin.cluster.get(), origin.recovered_at.get()))
         };
         let (recovered_from, recovered_at) = self.catalog.view(origin).flatten().unwrap_or_default();
+        let without_majority = self.groups_without_majority(&nodes, &lost);
+        // A replica goes on naming its last leader after the majority has gone.
+        let has_no_majority = without_majority.first.iter().any(|problem| problem.group == LogId::CATALOG.get());
+        let leader = leader.filter(|_| !(has_no_majority && self.readiness.is_cut_off()));
         v1::StatusResponse {
             cluster_id: self.context.peers().cluster().map_or(0, ClusterId::get),
             recovered_from,
             recovered_at,
-            without_majority: Some(self.groups_without_majority(&nodes, &lost)),
+            without_majority: Some(without_majority),
             zone_risks: Some(self.zone_risks()),
             moves: self.moves(&reachable, &lost.first.iter().map(|problem| LogId::new(problem.group)).collect()).await,
             lost: Some(lost),

@@ -72,6 +72,7 @@ impl Reports {
             status.archive = Some(self.replicas.archives().status());
             status.security = (process.security)();
             status.detours = self.context.peers().detours();
+            status.foreign_caller = self.context.peers().foreign_caller();
             status.probation = self.context.peers().reliability().probation().map(|probation| v1::Probation {
                 left_ms: u64::try_from(probation.left.as_millis()).unwrap_or(u64::MAX),
                 last_outage: probation.last_outage.name().to_owned(),

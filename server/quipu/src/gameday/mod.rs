@@ -35,11 +35,12 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Rehearse a failure: start a local cluster under load, and break something in secret.
 ///
-/// Find the cause with the console and quipu doctor, and mend it. The game ends when the cluster is
-/// well again, or with Ctrl-C. It then says what happened, and checks every acknowledged record.
-/// Exits with 0 if the fault was mended and no record is lost. Needs 1 GB of disk.
+/// Find the cause with the console and quipu doctor, and repair it. The game ends when the cluster
+/// is healthy again, or with Ctrl-C. It then says what happened, and checks every acknowledged
+/// record. Exits with 0 if the fault was repaired and no record is lost. Needs 1 GB of disk.
 ///
-/// Changes no other cluster. The flags of a connection only name the one that --replay reads.
+/// No other cluster is changed. --bootstrap and --profile only name the cluster that --replay
+/// reads.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  quipu gameday\n  quipu gameday --secure --replay orders --since -1d --profile production"

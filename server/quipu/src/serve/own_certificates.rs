@@ -35,7 +35,7 @@ pub(super) fn needed_by(
         return Err(format!(
             "--make-certs is for a single node, and this cluster has {nodes}, which need the same CA. Create \
              certificates with `quipu certs init` and `quipu certs node {node}`, and set --certs or \
-             QUIPU_SECURITY_CERTS_DIR (docs/security.md). On a network that you trust, set --insecure or \
+             QUIPU_SECURITY_CERTS_DIR (docs/operate/security.md). On a network that you trust, set --insecure or \
              QUIPU_SECURITY_INSECURE=true"
         )
         .into());

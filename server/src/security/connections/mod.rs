@@ -362,7 +362,9 @@ impl Connections {
     /// State of the node's TLS.
     pub(crate) fn report(&self) -> Option<v1::NodeSecurity> {
         let own = self.tls.own()?;
+        let is_key_revoked = self.rules().revoked_keys().contains_key(&own.certificate.key);
         Some(v1::NodeSecurity {
+            is_key_revoked,
             certificate_expires_at: own.certificate.expires_at.get(),
             authority_expires_at: own.authority_expires_at.get(),
             allows_plaintext: self.allows_plaintext(),

@@ -92,7 +92,7 @@ impl Https {
     }
 
     /// Reads the trusted CAs, each time anew, so that they can change without a restart.
-    #[expect(deprecated, reason = "ring has no post-quantum key exchange, which docs/security.md says")]
+    #[expect(deprecated, reason = "ring has no post-quantum key exchange, which docs/reference/security.md says")]
     fn tls_config(&self) -> Result<ClientConfig, HttpsError> {
         let found = match &self.ca_file {
             Some(file) => rustls_native_certs::load_certs_from_paths(Some(file), None),

@@ -191,3 +191,14 @@ async fn stalled_requests_of_one_user_delay_no_other_one_and_end() {
         assert!(cluster.clock.monotonic() < stalled_at + MINUTE, "{key:?}");
     }
 }
+
+#[tokio::test]
+async fn produce_request_that_cannot_fit_ends_its_connection_before_it_arrives() {
+    let cluster = Cluster::start_with(&[1], &[("server.append_buffer_bytes", 1 << 20)]).await;
+    let mut admin = connect(&cluster.admin).await;
+    admin.write(&(9_u32 << 20).to_be_bytes()).await;
+    admin.write(&ApiKey::Produce.code().to_be_bytes()).await;
+    let sent_at = cluster.clock.monotonic();
+    assert_eq!(cluster.hurry(admin.frame()).await, None);
+    assert!(cluster.clock.monotonic() < sent_at + Duration::from_secs(20), "the node has waited for the request");
+}

@@ -93,6 +93,10 @@ async fn serve_stream(
             drop(served);
             peers.on_stream_end(NodeId::new(node));
         }
+        // The node reports by itself why it has no cluster, and its peers call again all the time.
+        Err(refusal) if refusal.reason() == refused::Reason::NoCluster => {
+            tracing::debug!(reason = %refusal.message, "peer refused");
+        }
         Err(refusal) => tracing::warn!(reason = %refusal.message, "peer refused"),
     }
 }
