@@ -155,7 +155,7 @@ async fn sleeps_and_stays_so(cluster: &Cluster, nodes: &[Node], logs: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heap_gets_huge_pages_only_while_many_logs_are_awake() {
+async fn heap_gets_huge_pages_except_while_history_is_moved() {
     let allows_huge_pages = |process: &str| {
         let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
         status.contains("THP_enabled:\t1")
@@ -163,22 +163,20 @@ async fn heap_gets_huge_pages_only_while_many_logs_are_awake() {
     if !allows_huge_pages("self") {
         return quipu_tests::not_tested("this system has no transparent huge pages");
     }
-    let cluster = Cluster::of(1).setting("raft.sleep_after_ms", 0).start().await;
+    let cluster = Cluster::of(1).start().await;
     let process = cluster.node(1).pid().expect("it runs").to_string();
-    let awaits = async |expected: bool| {
-        eventually("the node has chosen its pages", async || {
-            if allows_huge_pages(&process) == expected { Ok(()) } else { Err(format!("expected {expected}")) }
-        })
-        .await;
-    };
-    assert!(!allows_huge_pages(&process), "an idle node has huge pages");
+    let has_pages =
+        |are_huge: bool| if allows_huge_pages(&process) == are_huge { Ok(()) } else { Err("not yet".to_owned()) };
+    cluster.create("orders").await;
+    eventually("an idle node has huge pages", async || has_pages(true)).await;
 
-    let logs = create_logs(&cluster, 130).await;
-    append_to_each(cluster.client(), &logs, 16).await;
-    awaits(true).await;
-
-    for log in &logs[..10] {
-        cluster.client().delete_log(log).await.expect("it exists");
-    }
-    awaits(false).await;
+    let directory = tempfile::tempdir().expect("a directory");
+    let state = directory.path().join("state");
+    eventually("a node that serves a resync has small pages", async || {
+        cluster.quipu(["append", "orders"]).input("tea\n").succeeds().await;
+        cluster.quipu(["resync", "orders", "--state", state.to_str().expect("text")]).succeeds().await;
+        has_pages(false)
+    })
+    .await;
+    eventually("the huge pages are back", async || has_pages(true)).await;
 }

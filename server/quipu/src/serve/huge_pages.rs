@@ -1,9 +1,9 @@
-//! Allows the heap transparent huge pages only while many replicas are awake.
+//! Gives the heap transparent huge pages, except while they would delay appends.
 //!
-//! Each awake replica has its own tasks and buffers. With hundreds of them, huge pages save so many misses of the TLB
-//! that a node is about a sixth faster. With few, they gain nothing, and cost memory and tail latency: the first use of
-//! a huge page stops a core while it is cleared, for several milliseconds on a virtual machine whose host has to supply
-//! the memory first. A reader of history makes the heap grow, and would delay the appends of other logs in this way.
+//! Huge pages save so many misses of the TLB, and page faults, that a node at full load is about a sixth faster. But the
+//! first use of a huge page stops a core while it is cleared, for several milliseconds on a virtual machine whose host has
+//! to supply the memory first. A resync, or the copy of a replica, makes the heap grow, and would delay the appends of
+//! other logs in this way. So a node uses small pages while it moves history, unless many replicas are awake.
 //!
 //! The choice applies to memory that is first used afterwards. Existing pages keep their size.
 
@@ -11,11 +11,12 @@ use std::io;
 use std::time::Duration;
 
 use quipu_protocol::environment::Clock;
+use quipu_server::Server;
 
-/// Number of awake replicas from which new memory gets huge pages.
+/// Number of awake replicas from which new memory always gets huge pages.
 const MANY_REPLICAS: usize = 128;
 
-/// Interval at which the awake replicas are counted.
+/// Interval at which the choice is made.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The control over the huge pages of this process.
@@ -37,14 +38,14 @@ impl HugePages {
         Self { are_available: false }
     }
 
-    /// Allows huge pages while there are many `awake_replicas`. Never returns.
-    pub(super) async fn follow(self, awake_replicas: impl Fn() -> usize, clock: &dyn Clock) {
+    /// Allows huge pages whenever they are useful for `server`. Never returns.
+    pub(super) async fn follow(self, server: &Server, clock: &dyn Clock) {
         if !self.are_available {
             return std::future::pending().await;
         }
         let mut are_allowed = false;
         loop {
-            let are_useful = awake_replicas() >= MANY_REPLICAS;
+            let are_useful = server.node().awake_count() >= MANY_REPLICAS || !server.moves_history();
             if are_useful != are_allowed {
                 are_allowed = are_useful;
                 if let Err(error) = set_disabled(!are_allowed) {

@@ -27,7 +27,7 @@ use super::core_dumps;
 /// Interval at which the node's status in systemd is brought up to date.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Run one node of a cluster.
+/// Run one node of a cluster, which Kafka would call a broker.
 ///
 /// The node runs until it receives SIGINT or SIGTERM. It then transfers its leaderships to other
 /// nodes, finishes requests and exits with 0. A second signal ends it at once.
@@ -183,7 +183,7 @@ async fn serve(
             None
         }
         () = renewing => None,
-        () = huge_pages.follow(|| server.node().awake_count(), &*environment.clock) => None,
+        () = huge_pages.follow(&server, &*environment.clock) => None,
         () = report_readiness(&server, &environment) => None,
     };
     notify_systemd(&[NotifyState::Stopping, NotifyState::Status("stopping")]);
