@@ -1,4 +1,4 @@
-// Copies all ACLs from one cluster to another, including those that MirrorMaker leaves out. docs/migration.md uses it.
+// Copies all ACLs from one cluster to another, including those that MirrorMaker leaves out. docs/operate/migration.md uses it.
 //
 //   java -cp 'kafka/libs/*' CopyAcls.java OLD.properties NEW.properties
 //

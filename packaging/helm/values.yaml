@@ -1,4 +1,4 @@
-# docs/kubernetes.md explains these values, with examples.
+# docs/operate/kubernetes.md explains these values, with examples.
 
 image:
   # Build the image with packaging/Dockerfile, and push it to your registry.

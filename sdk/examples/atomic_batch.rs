@@ -10,6 +10,7 @@ use quipu_sdk::{
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
+// ANCHOR: recipe
 pub(crate) async fn run(client: &Client) -> Result<OffsetRange> {
     let log: LogName = "ledger".parse()?;
     client.create_log(&log, LogConfig::default()).await?;
@@ -38,6 +39,7 @@ async fn transfer(
     };
     producer.append_settled(vec![entry(from, -amount), entry(to, amount)]).await
 }
+// ANCHOR_END: recipe
 
 #[tokio::main]
 async fn main() -> Result<()> {

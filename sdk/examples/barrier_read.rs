@@ -10,6 +10,7 @@ use quipu_sdk::{Barrier, Client, ClientConfig, Consistency, LogConfig, LogName, 
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
+// ANCHOR: recipe
 /// Appends a price, and reads the newest one from any replica, after a barrier.
 pub(crate) async fn run(client: &Client, price: &str) -> Result<Option<String>> {
     let prices: LogName = "prices".parse()?;
@@ -43,6 +44,7 @@ pub(crate) async fn newest(
     }
     Ok(newest)
 }
+// ANCHOR_END: recipe
 
 #[tokio::main]
 async fn main() -> Result<()> {

@@ -11,6 +11,7 @@ use quipu_sdk::{
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
+// ANCHOR: recipe
 /// Withdraws `amount` if the balance allows it. Returns true if it did. The balance is the sum of
 /// the log's records.
 pub(crate) async fn withdraw(client: &Client, log: &LogName, amount: i64) -> Result<bool> {
@@ -42,6 +43,7 @@ async fn append_at(client: &Client, log: &LogName, producer: &Producer, end: Off
         Err(error) => Err(error.into()),
     }
 }
+// ANCHOR_END: recipe
 
 /// Returns the balance, and the log's end at which it is valid.
 async fn balance(client: &Client, log: &LogName) -> Result<(i64, Offset)> {

@@ -17,6 +17,7 @@ use quipu_sdk::{
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
+// ANCHOR: recipe
 /// Time for which the input is kept after the pipeline has stopped.
 const LONGEST_PAUSE: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -56,6 +57,7 @@ pub(crate) async fn run(client: &Client, input: &LogName, output: &LogName) -> R
     }
     Ok(hold.close().await?)
 }
+// ANCHOR_END: recipe
 
 #[tokio::main]
 async fn main() -> Result<()> {

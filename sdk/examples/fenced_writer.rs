@@ -37,6 +37,7 @@ pub(crate) enum Written {
     },
 }
 
+// ANCHOR: recipe
 impl Primary {
     /// Takes the log over from earlier primaries.
     pub(crate) async fn take_over(client: &Client, name: &str) -> Result<Self> {
@@ -70,6 +71,7 @@ impl Primary {
         Ok(Written::Yes)
     }
 }
+// ANCHOR_END: recipe
 
 /// Builds the state from the records below `end`.
 async fn replay(client: &Client, log: &LogName, end: Offset) -> Result<State> {

@@ -7,6 +7,7 @@ use quipu_sdk::{Client, ClientConfig, LogConfig, LogName, Position, ReaderConfig
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
+// ANCHOR: recipe
 /// Passes each record after `saved` to `process`, until that returns false. Returns the position at
 /// which to continue.
 pub(crate) async fn run(
@@ -32,6 +33,7 @@ pub(crate) async fn run(
     // processes one twice.
     Ok(reader.position())
 }
+// ANCHOR_END: recipe
 
 #[tokio::main]
 async fn main() -> Result<()> {

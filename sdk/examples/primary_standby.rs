@@ -1,5 +1,5 @@
 //! A store with one primary and any number of standbys. It answers each line of its input, `set KEY VALUE`
-//! or `get KEY`, with one line. docs/primary-standby.md explains it.
+//! or `get KEY`, with one line. docs/build/primary-standby.md explains it.
 //!
 //! The arguments are its name, and its session timeout in milliseconds:
 //! `QUIPU_BOOTSTRAP=127.0.0.1:7001 cargo run --example primary_standby -- a 1000`
@@ -23,6 +23,7 @@ async fn main() -> Result<(), BoxError> {
     run(name, Duration::from_millis(session_ms.parse()?)).await
 }
 
+// ANCHOR: run
 pub(crate) async fn run(name: &str, session_timeout: Duration) -> Result<(), BoxError> {
     let nodes = std::env::var("QUIPU_BOOTSTRAP").unwrap_or("127.0.0.1:7001".to_owned());
     let config = ClientConfig::new(nodes.split(',')).session_timeout(session_timeout);
@@ -44,7 +45,9 @@ pub(crate) async fn run(name: &str, session_timeout: Duration) -> Result<(), Box
     println!("closed");
     outcome
 }
+// ANCHOR_END: run
 
+// ANCHOR: serve
 /// Alternates between standby and primary, until the input ends.
 async fn serve(replica: &Replica<Store>, name: &str, mut requests: Receiver<String>) -> Result<(), BoxError> {
     while let Some(leadership) = stand_by(replica, name, &mut requests).await? {
@@ -61,7 +64,9 @@ async fn serve(replica: &Replica<Store>, name: &str, mut requests: Receiver<Stri
     }
     Ok(())
 }
+// ANCHOR_END: serve
 
+// ANCHOR: stand_by
 /// Rejects requests and shows the progress, until this replica leads. Returns `None` if the input ends first.
 async fn stand_by(
     replica: &Replica<Store>,
@@ -89,7 +94,9 @@ async fn stand_by(
         }
     }
 }
+// ANCHOR_END: stand_by
 
+// ANCHOR: answer
 async fn answer(leadership: &Leadership<Store>, request: &str) -> Result<String, BoxError> {
     let words: Vec<&str> = request.split_whitespace().collect();
     Ok(match words[..] {
@@ -106,6 +113,7 @@ async fn answer(leadership: &Leadership<Store>, request: &str) -> Result<String,
         _ => "failed: expected set KEY VALUE or get KEY".to_owned(),
     })
 }
+// ANCHOR_END: answer
 
 #[derive(Default)]
 struct Store(BTreeMap<String, String>);

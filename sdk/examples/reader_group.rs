@@ -10,6 +10,7 @@ use quipu_sdk::{Client, ClientConfig, GroupConfig, GroupReader, GroupRecords, Lo
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
+// ANCHOR: recipe
 /// Joins the group `billing`, which shares the logs of all orders.
 pub(crate) async fn join(client: &Client, worker: &str) -> Result<GroupReader> {
     let group: ReaderGroupName = "billing".parse()?;
@@ -39,6 +40,7 @@ pub(crate) async fn work(reader: &mut GroupReader, mut bill: impl FnMut(&str, &G
     }
     Ok(())
 }
+// ANCHOR_END: recipe
 
 #[tokio::main]
 async fn main() -> Result<()> {

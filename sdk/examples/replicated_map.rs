@@ -1,5 +1,5 @@
 //! A replicated map. It proposes each line of its input, such as `["colour", "red"]`, and prints the
-//! whole map at the end. Any number of copies may run at once. docs/replicated-state.md explains it.
+//! whole map at the end. Any number of copies may run at once. docs/build/replicated-state.md explains it.
 //!
 //! `QUIPU_BOOTSTRAP=127.0.0.1:7001 cargo run --example replicated_map`
 #![allow(clippy::print_stdout, reason = "an example")]

@@ -1,4 +1,4 @@
-//! Generates docs/command-line.md, the page with all commands, from the same text as `--help`.
+//! Generates docs/reference/commands.md, the page with all commands, from the same text as `--help`.
 //!
 //! The page is committed, and a test compares it.
 
@@ -61,10 +61,10 @@ fn write_command(page: &mut String, name: &str, mut command: Command) {
 
 #[test]
 fn command_line_page_in_docs_is_the_generated_one() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/command-line.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/commands.md");
     if std::env::var_os("QUIPU_WRITE_DOCS").is_some() {
         std::fs::write(&path, page()).expect("writes the page");
     }
-    let text = std::fs::read_to_string(&path).expect("docs/command-line.md is there");
-    assert!(text == page(), "docs/command-line.md is out of date: run this test with QUIPU_WRITE_DOCS=1");
+    let text = std::fs::read_to_string(&path).expect("docs/reference/commands.md is there");
+    assert!(text == page(), "docs/reference/commands.md is out of date: run this test with QUIPU_WRITE_DOCS=1");
 }

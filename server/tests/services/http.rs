@@ -130,21 +130,26 @@ async fn every_metric_is_documented_and_every_documented_one_exists() {
         Some(if kind == "counter" { format!("{name}_total") } else { name.to_owned() })
     };
     let reported: BTreeSet<String> = text.lines().filter_map(kind).collect();
-    let mut documented = rows(&file("docs/monitoring.md"));
+    let mut documented = rows(&file("docs/reference/metrics.md"));
     documented.retain(|name| name.starts_with("quipu_") || name.starts_with("process_"));
     assert_eq!(reported, documented);
 }
 
 #[test]
-fn every_alert_uses_documented_metrics_and_is_explained() {
-    let (alerts, documented) = (file("packaging/helm/alerts.yml"), rows(&file("docs/monitoring.md")));
-    let named: BTreeSet<&str> = alerts.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
-    let explained: BTreeSet<&str> =
-        documented.iter().map(String::as_str).filter(|name| name.starts_with("Quipu")).collect();
-    assert_eq!(named, explained);
+fn every_alert_uses_documented_metrics_and_has_a_runbook() {
+    let alerts = file("packaging/helm/alerts.yml");
+    let documented = rows(&file("docs/reference/metrics.md"));
+    for rule in alerts.split("- alert: ").skip(1) {
+        let name = rule.lines().next().expect("a name");
+        let runbook = rule.lines().find_map(|line| line.trim().strip_prefix("runbook: "));
+        let runbook = runbook.unwrap_or_else(|| panic!("{name} names no runbook"));
+        let (page, anchor) = runbook.split_once('#').expect("a page and an anchor");
+        assert_eq!(anchor, name.to_lowercase());
+        assert!(file(page).contains(&format!("\n## {name}\n")), "{page} has no heading {name}");
+    }
     let words = alerts.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     for metric in words.filter(|word| word.starts_with("quipu_")) {
-        assert!(documented.contains(metric), "docs/monitoring.md has no metric {metric}");
+        assert!(documented.contains(metric), "docs/reference/metrics.md has no metric {metric}");
     }
 }
 

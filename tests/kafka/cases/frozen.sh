@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# With the settings that docs/kafka.md recommends, producers leave a leader that stays frozen.
+# With the settings that docs/build/kafka-clients.md recommends, producers leave a leader that stays frozen.
 needs=(kafka)
 
 JAVA_SETTINGS=(request.timeout.ms=2000 socket.connection.setup.timeout.ms=2000)
@@ -54,7 +54,7 @@ main() {
     return
   fi
   for setting in "${JAVA_SETTINGS[@]}" "${LIBRDKAFKA_SETTINGS[@]}"; do
-    grep -qF "$setting" "$here/../../docs/kafka.md" || fail "docs/kafka.md does not recommend $setting"
+    grep -qF "$setting" "$here/../../docs/build/kafka-clients.md" || fail "docs/build/kafka-clients.md does not recommend $setting"
   done
   check_client java
   check_client librdkafka

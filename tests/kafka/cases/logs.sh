@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # Log files -> rsyslog -> topic -> rsyslog -> Elasticsearch. scripts/demo-logs runs the variant :kill.
-# rsyslog's configurations come from docs/log-aggregation.md. LOGS names a directory with real files *.log.
+# rsyslog's configurations are the book's, in docs/examples/log-aggregation. LOGS names a directory with real files *.log.
 needs=(logs)
 
 search=127.0.0.1:$((PORT + 32))
@@ -18,12 +18,12 @@ start_elasticsearch() {
     -Expack.security.enabled=false -Ecluster.routing.allocation.disk.threshold_enabled=false
 }
 
-# start_rsyslog NAME: runs the page's NAME.conf with the addresses and the directory of this test.
+# start_rsyslog NAME: runs the book's NAME.conf with the addresses and the directory of this test.
 start_rsyslog() {
   mkdir "$run/$1"
-  sed -n "/^# $1.conf/,/^\`/p" "$here/../../docs/log-aggregation.md" |
-    sed -e '$d' -e "s|127.0.0.1:9200|$search|" -e "s|/tmp/pipeline|$run|" \
-      -e "s|broker=\[[^]]*\]|broker=[\"${brokers//,/\", \"}\"]|" >"$run/$1.conf"
+  sed -e "s|127.0.0.1:9200|$search|" -e "s|/tmp/pipeline|$run|" \
+    -e "s|broker=\[[^]]*\]|broker=[\"${brokers//,/\", \"}\"]|" \
+    "$here/../../docs/examples/log-aggregation/$1.conf" >"$run/$1.conf"
   start "$1" rsyslogd -n -iNONE -f "$run/$1.conf"
 }
 

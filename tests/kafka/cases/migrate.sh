@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Moves a shop from Apache Kafka to Quipu by the steps of docs/migration.md, while its orders flow. scripts/demo-migrate
+# Moves a shop from Apache Kafka to Quipu by the steps of docs/operate/migration.md, while its orders flow. scripts/demo-migrate
 # runs it too. MirrorMaker's configuration comes from that page.
 needs=(kafka apps confluent-kafka)
 tls=true
@@ -130,7 +130,7 @@ copy_users() {
 
 start_mirror() {
   step "Let MirrorMaker 2 copy topics, settings, records and offsets"
-  sed -n '/^# mirror.properties/,/^`/p' "$here/../../docs/migration.md" |
+  sed -n '/^# mirror.properties/,/^`/p' "$here/../../docs/operate/migration.md" |
     sed -e '$d' -e "s/kafka-1:9092/$old_address/" -e "s/quipu-1:9092/$new_address/" -e 's/…/mirror-password/' \
       >"$run/mirror.properties"
   printf '%s\n' plugin.discovery=service_load offset.flush.interval.ms=1000 \

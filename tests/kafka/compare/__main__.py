@@ -1,7 +1,7 @@
 """Sends the same random sequences of requests to Apache Kafka and to Quipu, and compares all answers.
 
 A seed selects a theme and its steps. Each step runs on both clusters with the same random numbers, and the last steps
-read the state. A difference has to be a row of docs/kafka-differences.md.
+read the state. A difference has to be a row of docs/reference/kafka-differences.md.
 """
 
 import argparse

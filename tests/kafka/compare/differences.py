@@ -5,7 +5,7 @@ from pathlib import Path
 
 from client import errors_in
 
-PAGE = Path(__file__).resolve().parents[3] / "docs/kafka-differences.md"
+PAGE = Path(__file__).resolve().parents[3] / "docs/reference/kafka-differences.md"
 ANY = "any"
 
 

@@ -100,7 +100,7 @@ def send_offsets(client, chance):
     sender = Sender(client, chance)
     if sender.version.adds_explicitly and chance.random() < 0.9:
         client.call(sender.place, "AddOffsetsToTxn", chance.randint(1, 4), GroupId=client.name, **sender.fields)
-        # Quipu closes a connection that is idle for 2 s after this request: see docs/transactions.md.
+        # Quipu closes a connection that is idle for 2 s after this request: see docs/reference/limits/transactions.md.
         client.disconnect(sender.place)
     topics = offsets.some_offsets(client, chance)
     client.call(offsets.place(client), "TxnOffsetCommit", sender.version.commit, GroupId=client.name, Topics=topics, **sender.fields)

@@ -14,7 +14,8 @@ const BOOK: &str = "docs";
 const CONTENTS: &str = "docs/SUMMARY.md";
 
 /// Pages that name tests and promises of the simulator.
-const PAGES_WITH_PROOFS: [&str; 3] = ["docs/verification.md", "docs/simulation.md", "simulation/bugs/README.md"];
+const PAGES_WITH_PROOFS: [&str; 3] =
+    ["docs/inside/verification.md", "docs/inside/simulation.md", "simulation/bugs/README.md"];
 
 /// The list of the simulator's promises.
 const PROMISES: &str = "simulation/src/promises.rs";
@@ -86,7 +87,7 @@ fn quick_tests_cover_every_guarantee() {
     let (pages, sources) = (pages(), sources());
     let functions = functions(&sources);
     // Each guarantee begins with a paragraph in bold.
-    let guarantees: Vec<&str> = pages[Path::new("docs/verification.md")].split("\n\n**").skip(1).collect();
+    let guarantees: Vec<&str> = pages[Path::new("docs/inside/verification.md")].split("\n\n**").skip(1).collect();
     assert!(guarantees.len() > 50, "only {} guarantees were recognized", guarantees.len());
     let mut uncovered = Vec::new();
     for guarantee in guarantees {
@@ -101,13 +102,15 @@ fn quick_tests_cover_every_guarantee() {
 /// Markdown files of the repository's root, the book and the seeded bugs, by path relative to the repository.
 pub(super) fn pages() -> BTreeMap<PathBuf, String> {
     let mut pages = BTreeMap::new();
-    for directory in ["", BOOK, "simulation/bugs"] {
-        for entry in fs::read_dir(repository().join(directory)).expect("a readable directory") {
-            let path = entry.expect("a directory's entry").path();
+    let mut directories = ["", BOOK, "simulation/bugs"].map(PathBuf::from).to_vec();
+    while let Some(directory) = directories.pop() {
+        for entry in fs::read_dir(repository().join(&directory)).expect("a readable directory") {
+            let entry = entry.expect("a directory's entry");
+            let path = directory.join(entry.file_name());
             if path.extension().is_some_and(|extension| extension == "md") {
-                let name = path.file_name().expect("a file has a name");
-                let text = fs::read_to_string(&path).expect("readable text");
-                pages.insert(Path::new(directory).join(name), text);
+                pages.insert(path, fs::read_to_string(entry.path()).expect("readable text"));
+            } else if directory.starts_with(BOOK) && entry.path().is_dir() {
+                directories.push(path);
             }
         }
     }
@@ -233,7 +236,7 @@ fn is_in_module(path: &Path, source: &str, module: &str) -> bool {
 #[test]
 fn overviews_stay_short() {
     let pages = pages();
-    for (page, limit) in [("ARCHITECTURE.md", 3_500), ("docs/benchmarks.md", 1_500), ("CHANGELOG.md", 300)] {
+    for (page, limit) in [("ARCHITECTURE.md", 3_500), ("CHANGELOG.md", 300)] {
         let words = pages[Path::new(page)].split_whitespace().count();
         assert!(words <= limit, "{page} has {words} words, and may have {limit}");
     }

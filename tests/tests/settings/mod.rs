@@ -19,7 +19,9 @@ fn named_settings_exist() {
     }
     let mut unknown = BTreeSet::new();
     for (path, text) in &texts {
-        let names = names_in(text, &settings).filter(|name| !settings.contains(*name));
+        // The hidden steps of a page may use the parameters that only tests change.
+        let lines = text.lines().filter(|line| !line.contains(" --internal "));
+        let names = lines.flat_map(|line| names_in(line, &settings)).filter(|name| !settings.contains(*name));
         unknown.extend(names.map(|name| format!("{}: {name}", path.display())));
     }
     assert!(unknown.is_empty(), "{EXAMPLE} has no such setting: {unknown:#?}");

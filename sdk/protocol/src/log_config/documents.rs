@@ -81,7 +81,7 @@ fn wrapped(text: &str, width: usize) -> Vec<String> {
     lines
 }
 
-/// The table of settings in `docs/operations.md`.
+/// The table of settings in `docs/reference/log-settings.md`.
 fn table() -> String {
     let mut text = "| setting | meaning | default |\n|---|---|---|\n".to_owned();
     for setting in LOG_SETTINGS.iter().filter(|setting| setting.has_flag()) {
@@ -117,5 +117,5 @@ fn messages_of_a_configuration_are_the_generated_ones() {
 
 #[test]
 fn table_of_settings_in_docs_is_the_generated_one() {
-    check("../../docs/operations.md", "<!-- settings of logs -->\n", "<!-- end -->", &table());
+    check("../../docs/reference/log-settings.md", "<!-- settings of logs -->\n", "<!-- end -->", &table());
 }

@@ -2,7 +2,7 @@
 //!
 //! Each row determines a field of [`LogConfig`] and of [`LogAlteration`], its bytes on the wire and on disk, its
 //! checks, its flag in `quipu log create` and `quipu log alter`, its JSON output, and its entries in `log_config.proto`
-//! and in the table in `docs/operations.md`.
+//! and in the table in `docs/reference/log-settings.md`.
 //!
 //! To add a setting, add a row with a number that is larger than all others, and the code that uses
 //! the field. A number is never used for another setting.

@@ -12,9 +12,9 @@ use crate::batches::batch;
 /// Number of the requests that a broker of Apache Kafka 4.4 accepts.
 const REQUESTS_OF_KAFKA: usize = 79;
 
-/// Returns the entries in the second column of the table in docs/kafka.md whose header begins with `title`.
+/// Returns the entries in the second column of the table in docs/reference/kafka.md whose header begins with `title`.
 fn documented(title: &str) -> Vec<&'static str> {
-    let page = include_str!("../../../../docs/kafka.md");
+    let page = include_str!("../../../../docs/reference/kafka.md");
     let table = page.lines().skip_while(|line| !line.starts_with(&format!("| {title} |")));
     let rows = table.skip(2).take_while(|line| line.starts_with('|'));
     rows.flat_map(|row| row.split('|').nth(2).expect("a second column").trim().split(", ")).collect()
