@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quipu_protocol::environment::{BoxFuture, Connection, Environment, Listener, Network};
-use quipu_sdk::{Client, ClientConfig, ClusterId, ClusterMismatch, Founding};
+use quipu_sdk::{Client, ClientConfig, ClusterId, FailedAttempt, Founding, PlacementError, RequestError};
 use quipu_server::config::Draft;
 use quipu_server::{NodeEnvironment, Server};
 use quipu_storage::{Kv, MemoryDisk, MemoryKv};
@@ -190,14 +190,20 @@ async fn client_with_a_name_neither_founds_nor_uses_a_cluster_with_another_one()
     let first = site.start_as(1, Draft::new().cluster_name("staging")).await;
     let config = ClientConfig::new(["quipu-1:7001"]).cluster_name("payments".to_owned());
     let stranger = Client::new(config.retry_timeout(Duration::ZERO), site.environment.clone()).expect("a client");
-    let expected = ClusterMismatch::Named { address: "quipu-1:7001".into(), found: "staging".into() };
+    let names_both = |last: &Option<FailedAttempt>| {
+        let expected = r#"has the cluster_name "staging", and the call is for "payments""#;
+        last.as_ref().is_some_and(|attempt| attempt.to_string().contains(expected))
+    };
     let refusal = within(stranger.create_cluster(Some(1))).await.expect_err("it has another name");
-    assert!(format!("{refusal:?}").contains(&format!("{expected:?}")), "{refusal:?}");
+    let PlacementError::Request(RequestError::Unavailable { last, maybe_done: false, .. }) = &refusal else {
+        panic!("{refusal:?}");
+    };
+    assert!(names_both(last), "{refusal:?}");
 
     let cluster = site.found(1, 1).await;
     cluster_of(&first).await;
     let refusal = within(stranger.status()).await.expect_err("it has another name");
-    assert!(refusal.has_no_side_effects() && format!("{refusal:?}").contains(&format!("{expected:?}")), "{refusal:?}");
+    assert!(matches!(&refusal, RequestError::Unavailable { last, .. } if names_both(last)), "{refusal:?}");
     assert_eq!(within(site.client(Some("staging")).status()).await.expect("a status").cluster, cluster);
 }
 
