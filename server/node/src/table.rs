@@ -135,7 +135,7 @@ pub(crate) struct Sleeper {
     usage: SleepingUsage,
 }
 
-/// What the saved state of a sleeping replica proves about its entries.
+/// Facts about the entries of a sleeping replica, which its saved state proves.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SavedState {
     /// True if the state covers all entries of the replica.

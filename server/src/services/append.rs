@@ -135,7 +135,7 @@ pub struct Pipeline<E> {
     _busy: TaskTrackerToken,
 }
 
-/// What a stream does with its client's next request.
+/// The treatment of a client's next request.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Intake {
     Accept,
