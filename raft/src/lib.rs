@@ -40,7 +40,7 @@ pub use group::{
 };
 pub use log_store::LogStore;
 pub use machine::{CompactionPoint, LoadError, Machine, MachineError, MachineStore, Raft, Row};
-pub use peers::{OVERHEAD_BYTES, Outage, Reliability};
+pub use peers::{Outage, Reliability};
 pub use rate_limiter::RateLimiter;
 pub use types::{
     Acquired, BatchOutcome, CheckpointRefusal, Command, CommandOutcome, CursorAnswer, EpochMismatch, LogReply, Member,

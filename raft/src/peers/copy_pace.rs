@@ -20,9 +20,9 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Unused time that a late copy may make up for. Timers are late by about a millisecond.
 const MAX_CREDIT: Duration = Duration::from_millis(2);
 
-/// Number of bytes that the rates which protect appends add for each entry or batch. Handling one takes about as much
-/// CPU time as reading and sending this many bytes.
-pub const OVERHEAD_BYTES: u64 = 1 << 10;
+/// Number of bytes that the rate for a busy node adds for each entry. Sending an entry, storing it and applying it take
+/// about as much CPU time as copying this many further bytes.
+const ENTRY_COST_BYTES: u64 = 4 << 10;
 
 /// A part of a copy.
 #[derive(Clone, Copy, Debug)]
@@ -121,7 +121,7 @@ impl CopyPace {
         if !wait.is_zero() {
             return Err(wait);
         }
-        let cost_while_busy = part.bytes + part.entries * OVERHEAD_BYTES;
+        let cost_while_busy = part.bytes + part.entries * ENTRY_COST_BYTES;
         for (limit, bytes) in limits.iter_mut().zip([part.bytes, cost_while_busy]) {
             if let Some(rate) = limit.rate {
                 limit.limiter.charge(now, bytes, rate);
@@ -160,11 +160,11 @@ mod tests {
         let wait_after_entry = |always, while_busy| {
             let pace = CopyPace::default();
             pace.set_rates(always, while_busy);
-            pace.charge(SECOND, CopiedPart { bytes: OVERHEAD_BYTES, entries: 1 }, true).unwrap();
+            pace.charge(SECOND, CopiedPart { bytes: ENTRY_COST_BYTES, entries: 1 }, true).unwrap();
             pace.charge(SECOND, chunk(1), true).unwrap_err() + MAX_CREDIT
         };
-        assert_eq!(wait_after_entry(Some(OVERHEAD_BYTES), None), SECOND);
-        assert_eq!(wait_after_entry(None, Some(OVERHEAD_BYTES)), 2 * SECOND);
+        assert_eq!(wait_after_entry(Some(ENTRY_COST_BYTES), None), SECOND);
+        assert_eq!(wait_after_entry(None, Some(ENTRY_COST_BYTES)), 2 * SECOND);
     }
 
     #[test]

@@ -58,7 +58,7 @@ use bounds::{
     MAX_CALLS, MAX_CHANNELS, MAX_HANDLED, MAX_HANDLED_BYTES, MAX_LANES, MAX_MESSAGE_BYTES, MAX_UNFINISHED_BYTES,
 };
 use copy_pace::CopyPace;
-pub use copy_pace::{CopiedPart, OVERHEAD_BYTES};
+pub use copy_pace::CopiedPart;
 use disk_history::{DiskHistory, LostCommits};
 use foreign_caller::LastForeignCaller;
 use framing::readings::ReportedClocks;

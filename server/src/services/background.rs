@@ -6,10 +6,14 @@
 use std::time::Duration;
 
 use quipu_protocol::point;
-use quipu_raft::{OVERHEAD_BYTES, RateLimiter};
+use quipu_raft::RateLimiter;
 use tokio::sync::Mutex;
 
 use super::Shared;
+
+/// Number of bytes that the rate adds for each batch. Handling one takes about as much CPU time as reading and sending
+/// this many further bytes.
+const BATCH_COST_BYTES: u64 = 1 << 10;
 
 /// Longest unused time that the rate limiter credits to the next read. Timers fire about a millisecond late, which
 /// would otherwise lower the rate.
@@ -51,7 +55,7 @@ pub(super) async fn admit(shared: &Shared, bytes: u64, batches: u64) -> u64 {
             clock.sleep(wait).await;
         }
         // The bytes are charged after the last wait, so that a read whose client has gone costs the others nothing.
-        pace.charge(clock.monotonic(), bytes + batches * OVERHEAD_BYTES, rate);
+        pace.charge(clock.monotonic(), bytes + batches * BATCH_COST_BYTES, rate);
     }
     *shared.background.active_until.lock() = clock.monotonic() + ACTIVE_FOR;
     shared.metrics.background_bytes.add(bytes);

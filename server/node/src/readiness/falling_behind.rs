@@ -93,6 +93,10 @@ impl Readiness {
     /// and has proposed one.
     fn applied_if_behind<M: Machine>(&self, group: &Group<M>) -> Option<u64> {
         let status = group.status();
+        // A learner may wait for the rate limit of copies. It is absent anyway.
+        if status.role == Role::Learner {
+            return None;
+        }
         let applied = status.applied.map_or(0, |id| id.index.get());
         let has_majority = group.majority_age().is_some_and(|age| age <= self.context.config().group.election_max);
         let proposed = if has_majority { last_proposed(&status) } else { 0 };
