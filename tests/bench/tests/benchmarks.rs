@@ -154,7 +154,7 @@ async fn history_benchmark_measures_each_reader_alone_and_beside_a_busy_log() {
         positive(&figures, &format!("{work}, ms"));
         positive(&figures, &format!("measured beside {work}, ms"));
     }
-    positive(&figures, "p99 alone, ms");
+    positive(&figures, "p99 before resync, ms");
 }
 
 #[tokio::test(flavor = "multi_thread")]

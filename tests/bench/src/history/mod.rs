@@ -101,14 +101,15 @@ pub(crate) async fn measure(arguments: &HistoryArguments) -> Figures {
     figures
 }
 
-/// Measures the busy log alone, and then beside each work until that ends, or the time is up.
+/// Measures the busy log beside each work until that ends, or the time is up. Each measurement has its own baseline
+/// directly before it, because the speed of a shared machine drifts.
 async fn measure_busy_log(history: &History<'_>, figures: &mut Figures) {
     let limit = history.arguments.busy;
     let busy = BusyLog::start(&history.cluster).await;
-    let alone = busy.p99_during(tokio::time::sleep(limit)).await;
-    figures.add("p99 alone, ms", alone);
     for (work, name) in WORKS {
         wait_until_asleep(&history.cluster, history.arguments.logs).await;
+        let alone = busy.p99_during(tokio::time::sleep(limit)).await;
+        figures.add(&format!("p99 before {name}, ms"), alone);
         history.prepare(work).await;
         let stopwatch = Stopwatch::start();
         let beside = busy.p99_during(tokio::time::timeout(limit, history.run(work))).await;
