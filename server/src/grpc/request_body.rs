@@ -11,6 +11,7 @@
 //! request reaches tonic only after it has arrived, and its memory stays reserved until it is answered. The messages of
 //! an Append stream never reach tonic: their service takes them from the request's [`AppendBody`].
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -244,13 +245,14 @@ impl Messages {
         window.assign(self.caller.as_ref().and_then(Caller::user));
         let waiting_calls = self.waiting_calls.clone();
         async move {
-            if !window.is_memory_used_up() {
-                return Ok(window.reserve(length).await);
+            let mut reserving = pin!(window.reserve(length));
+            if let Some(reservation) = reserving.as_mut().now_or_never() {
+                return Ok(reservation);
             }
             let on_connection = waiting_calls.map(Semaphore::try_acquire_owned).transpose();
             let _on_connection = on_connection.map_err(|_| window.overloaded())?;
             let _place = window.take_place()?;
-            Ok(window.reserve(length).await)
+            Ok(reserving.await)
         }
     }
 
