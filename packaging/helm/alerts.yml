@@ -166,6 +166,13 @@ groups:
         annotations:
           summary: "The node {{ $labels.instance }} lacks parts of checkpoints"
           runbook: docs/operate/alerts/replicas.md#quipuchunksmissing
+      - alert: QuipuDiskFilling
+        expr: predict_linear(quipu_space_spare_bytes[6h], 86400) < 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "At this rate, the disk of {{ $labels.instance }} is full within a day"
+          runbook: docs/operate/alerts/disks.md#quipudiskfilling
       - alert: QuipuHoldKeepsData
         expr: >-
           min_over_time(quipu_cursor_held_bytes[1h]) > 1e9

@@ -43,6 +43,8 @@ pub struct MetricsSnapshot {
     spare_pauses: PauseCounters,
     journal: Counters,
     space_low: bool,
+    /// Bytes that the journal can still grow by; `None` if the size of the disk is unknown.
+    spare_bytes: Option<u64>,
     /// Use and limit of each bounded resource.
     bounded: Vec<Gauge>,
     /// Name, help text and value of the services' counters. The output appends `_total` to each name.
@@ -119,6 +121,7 @@ impl MetricsSnapshot {
             transactions: node.transactions().load(),
             journal: node.journal().counters(),
             space_low: node.journal().low_space().is_some(),
+            spare_bytes: node.journal().used_and_spare_bytes().1,
             bounded: shared.footprint(),
             counts: vec![
                 ("quipu_appends", "Acknowledged appends, including repeated ones", metrics.appends.get()),
@@ -284,6 +287,8 @@ impl MetricsSnapshot {
         page.counter("quipu_scrub_bytes", "Bytes read to find damage", scrubbed_bytes)?;
         page.counter("quipu_scrub_passes", "Complete passes over all sealed segments", scrub_passes)?;
         page.counter("quipu_scrub_findings", "Damaged frames found by scrubs", scrub_findings)?;
+        let help = "Free disk space above the reserve that appends need; absent while unknown";
+        page.gauge_if_known("quipu_space_spare_bytes", help, self.spare_bytes.map(|bytes| bytes as f64))?;
         page.gauge("quipu_space_low", "1 while appends are rejected for lack of disk space", u64::from(self.space_low))
     }
 
