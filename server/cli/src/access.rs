@@ -137,7 +137,7 @@ pub(crate) struct ListArguments {
 #[command(after_help = "\
 Examples:
   quipu access check billing append billing/eu-1
-  quipu access check billing read topic:orders")]
+  quipu access check billing read --topic orders")]
 pub(crate) struct CheckArguments {
     /// The user's name.
     user: UserName,
@@ -145,7 +145,11 @@ pub(crate) struct CheckArguments {
     action: Action,
     /// The log's name, the group's id, or the transactional id. Or a resource of Kafka, such as
     /// topic:orders.
-    log: ResourcePattern,
+    #[arg(required_unless_present = "topic", conflicts_with = "topic")]
+    log: Option<ResourcePattern>,
+    /// This topic with all its partitions, instead of LOG: the same as topic:TOPIC.
+    #[arg(long, value_name = "TOPIC")]
+    topic: Option<TopicName>,
 }
 
 /// At least one action.
@@ -196,20 +200,21 @@ impl AccessCommand {
     pub(crate) async fn run(self, client: &Client) -> Result<(), Failure> {
         let access = client.access();
         match self {
-            Self::Grant(arguments) => grant(&arguments.change, &access).await,
+            Self::Grant(arguments) => grant(&arguments.change, client).await,
             Self::Deny(arguments) => deny(&arguments.change, client).await,
             Self::Revoke(arguments) if arguments.denial => revoke_denial(&arguments.change, &access).await,
             Self::Revoke(arguments) => revoke(&arguments.change, &access).await,
             Self::List(arguments) => list(&arguments, &access).await,
-            Self::Check(arguments) => check(&arguments, &access).await,
+            Self::Check(arguments) => check(&arguments, client).await,
         }
     }
 }
 
-async fn grant(change: &Change, access: &Access) -> Result<(), Failure> {
+async fn grant(change: &Change, client: &Client) -> Result<(), Failure> {
     let user = &change.user;
     let text = change.text();
-    let changed = access.grant(user, &change.checked_permissions(Effect::Allow)?).await?;
+    let changed = client.access().grant(user, &change.checked_permissions(Effect::Allow)?).await?;
+    warn_if_it_names_a_topic(&change.pattern(), &change.actions.0, client).await;
     let message = if changed { format!("granted {text} to {user}") } else { format!("no change: {user} has {text}") };
     Ok(writeln!(io::stdout(), "{message}")?)
 }
@@ -221,6 +226,7 @@ async fn deny(change: &Change, client: &Client) -> Result<(), Failure> {
     if let ResourcePattern::Logs(pattern) = change.pattern() {
         warn_if_it_misses_its_topic(&pattern, client).await;
     }
+    warn_if_it_names_a_topic(&change.pattern(), &change.actions.0, client).await;
     let message =
         if changed { format!("denied {text} to {user}") } else { format!("no change: {user} has a denial of {text}") };
     Ok(writeln!(io::stdout(), "{message}")?)
@@ -232,6 +238,23 @@ async fn warn_if_it_misses_its_topic(pattern: &LogPattern, client: &Client) {
     let Ok(described) = client.describe_topic(&name).await else { return };
     if !described.partitions.iter().any(|partition| pattern.matches(&partition.log)) {
         report(&format!("warning: {:?} matches no log of the topic {name}: use topic:{name}", pattern.as_str()));
+    }
+}
+
+/// Warns if `pattern` is the name of a topic. It then matches none of that topic's logs, which are `TOPIC/0` and so on.
+async fn warn_if_it_names_a_topic(pattern: &ResourcePattern, actions: &BTreeSet<Action>, client: &Client) {
+    let ResourcePattern::Logs(pattern) = pattern else { return };
+    let is_pattern_of_ids = actions.iter().all(|action| matches!(action, Action::Group | Action::Transact));
+    if is_pattern_of_ids {
+        return;
+    }
+    let Ok(name) = pattern.as_str().parse::<TopicName>() else { return };
+    let Ok(described) = client.describe_topic(&name).await else { return };
+    if !described.topic.is_plain_log {
+        report(&format!(
+            "warning: {name} is a topic, and {:?} matches none of its logs: use --topic {name}",
+            pattern.as_str()
+        ));
     }
 }
 
@@ -348,9 +371,15 @@ pub(crate) fn to_json(permission: &Permission) -> Value {
     json!({ "effect": effect.to_string(), "action": action.name(), "pattern": pattern.to_string() })
 }
 
-async fn check(arguments: &CheckArguments, access: &Access) -> Result<(), Failure> {
-    let CheckArguments { user, action, log } = arguments;
-    match access.check(user, *action, log).await.map_err(Failure::from_access_query)? {
+async fn check(arguments: &CheckArguments, client: &Client) -> Result<(), Failure> {
+    let CheckArguments { user, action, log, topic } = arguments;
+    let log = match topic {
+        Some(topic) => format!("topic:{topic}").parse().map_err(|error| Failure::Usage(format!("{error}")))?,
+        None => log.clone().expect("clap requires a topic or a log"),
+    };
+    let decision = client.access().check(user, *action, &log).await.map_err(Failure::from_access_query)?;
+    warn_if_it_names_a_topic(&log, &BTreeSet::from([*action]), client).await;
+    match decision {
         Decision::Allowed(grant) => Ok(writeln!(io::stdout(), "allowed: {user} has {grant}")?),
         Decision::Denied(denial) => Err(Failure::Refused(format!("denied: {user} has {denial}"))),
         Decision::NotGranted => {

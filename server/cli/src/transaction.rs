@@ -128,7 +128,10 @@ fn print(held_up: &HeldUp) -> io::Result<()> {
         )?,
     }
     for group in &held_up.groups {
-        writeln!(output, "group {} waits for its offsets\n", escaped(group))?;
+        writeln!(output, "it has uncommitted offsets of the group {}\n", escaped(group))?;
+    }
+    if transaction.logs.is_empty() {
+        return writeln!(output, "it has no records in a log that you may see");
     }
     let mut table = Table::new(["LOG", " STABLE END", " WAITING", "READERS HELD UP"]);
     for (name, log) in &held_up.logs {

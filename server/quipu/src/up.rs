@@ -210,7 +210,12 @@ fn kafka_hint(cluster: &LocalCluster) -> String {
             kcat += &format!(" -X ssl.{key}.location={admin}/{file}");
         }
     }
-    format!("Kafka's clients connect to {}. Try:\n  {kcat}", addresses.join(","))
+    let note = if cluster.has_missed_usual_kafka_port() {
+        "The ports from 9092 on are in use, or reserved by another local cluster.\n"
+    } else {
+        ""
+    };
+    format!("{note}Kafka's clients connect to {}. Try:\n  {kcat}", addresses.join(","))
 }
 
 /// Prints a line. The cluster continues if nobody reads standard output any more.

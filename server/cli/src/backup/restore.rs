@@ -88,10 +88,13 @@ impl RestoreArguments {
         if self.json {
             return Ok(output::print_json(&with_logs_to_json(&plan.backup, &plan.logs))?);
         }
-        if self.dry_run {
-            return print_plan(&plan);
+        let verb = if self.dry_run { "would restore" } else { "restored" };
+        writeln!(output::for_people(), "{verb} backup {}: {}", plan.backup.id, content(&plan.backup))?;
+        let has_point = self.until_offset.is_some() || self.until_time.is_some();
+        if self.dry_run || has_point {
+            print_logs(&plan)?;
         }
-        Ok(writeln!(output::for_people(), "restored backup {}: {}", plan.backup.id, content(&plan.backup))?)
+        Ok(())
     }
 }
 
@@ -130,12 +133,10 @@ fn explain(error: BackupError, omits_unknown: bool) -> Failure {
     }
 }
 
-fn print_plan(Plan { backup, logs, .. }: &Plan) -> Result<(), Failure> {
-    let mut table = Table::new(["log", "offsets", " size", " checkpoints", " offsets cut"]);
+fn print_logs(Plan { logs, .. }: &Plan) -> Result<(), Failure> {
+    let mut table = Table::new(["log", "offsets", " size in backup", " checkpoints", " offsets cut"]);
     for log in logs {
         table.row([&log.name, &log.offsets, &ByteCount(log.bytes), &log.checkpoints, &grouped(log.cut_offsets)]);
     }
-    let mut screen = output::for_people();
-    writeln!(screen, "would restore backup {}: {}", backup.id, content(backup))?;
-    Ok(table.write(&mut screen, "  ")?)
+    Ok(table.write(&mut output::for_people(), "  ")?)
 }

@@ -7,7 +7,7 @@ use clap::Args;
 use quipu_admin::failure::Failure;
 use quipu_output::{self as output, Table};
 use quipu_sdk::system::tls::CERTIFICATE_FILE;
-use quipu_sdk::{Client, KeyId};
+use quipu_sdk::{Client, KeyId, NodeId, NodeStatus};
 use serde_json::json;
 
 use super::{holder, read_certificate, utc};
@@ -46,14 +46,30 @@ impl RevokeArguments {
     pub(super) async fn run(self, client: &Client) -> Result<(), Failure> {
         let (key, holder) = key_of(&self.target)?;
         let of_holder = holder.map(|holder| format!(" of {holder}")).unwrap_or_default();
+        let user = node_that_uses(key, client).await;
         if client.access().revoke_key(key).await? {
             writeln!(std::io::stdout(), "revoked the key {key}{of_holder}")?;
-            report("next: if its holder still needs access, issue a new certificate with `quipu certs node` or `user`");
+            match user {
+                Some(node) => report(&format!(
+                    "warning: node {node} was using this key, and is now cut off. It returns without a restart once it \
+                     has a new certificate from `quipu certs node`"
+                )),
+                None => {
+                    report("next: if its holder has no newer certificate, issue one with `quipu certs node` or `user`");
+                }
+            }
         } else {
             writeln!(std::io::stdout(), "the key {key}{of_holder} was revoked before")?;
         }
         Ok(())
     }
+}
+
+/// Returns a running node whose certificate has `key`; `None` if there is none, or if the status is not available.
+async fn node_that_uses(key: KeyId, client: &Client) -> Option<NodeId> {
+    let status = client.status().await.ok()?;
+    let uses_key = |node: &&NodeStatus| node.security.is_some_and(|security| security.key == Some(key));
+    status.nodes.iter().find(uses_key).map(|node| node.id)
 }
 
 impl RevokedArguments {

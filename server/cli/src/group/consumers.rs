@@ -19,6 +19,11 @@ pub(super) fn print(described: &ConsumerGroupDescription) -> io::Result<()> {
         group.generation,
         group.lag
     )?;
+    let uncounted = partitions.iter().filter(|partition| partition.lag.is_none()).count() as u64;
+    if uncounted > 0 {
+        let uncounted = counted(uncounted, "partition", "partitions");
+        writeln!(output, "the lag may be higher: it leaves out {uncounted} without a committed offset or a known end")?;
+    }
     if !group.pending_producers.is_empty() {
         writeln!(output, "an open transaction has newer offsets: see `quipu transaction list`")?;
     }

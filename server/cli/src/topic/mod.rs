@@ -198,12 +198,12 @@ async fn describe(arguments: &DescribeArguments, client: &Client) -> Result<(), 
     writeln!(output, "{}{}", topic.name.bold(), if topic.is_plain_log { " (a plain log)" } else { "" })?;
     writeln!(output, "  id       {}", topic.id)?;
     writeln!(output, "  config   {}", settings(topic))?;
-    writeln!(output, "  size     {}\n", records(&described))?;
+    writeln!(output, "  size     {}\n", size(&described, "offset", "offsets"))?;
     let nodes = |nodes: &[NodeId]| match nodes {
         [] => "none".to_owned(),
         _ => nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(","),
     };
-    let mut table = Table::new(["partition", "leader", "replicas", "available", "records"]);
+    let mut table = Table::new(["partition", "leader", "replicas", "available", "offsets"]);
     for PartitionDescription { log, leader, replicas, available, range, .. } in partitions {
         let range = range.map_or("unknown".to_owned(), |range| range.to_string());
         table.row([log, &nodes(leader.as_slice()), &nodes(replicas), &nodes(available), &range]);
@@ -236,11 +236,20 @@ fn settings(topic: &TopicSummary) -> String {
     parts.join(", ") + if is_overridden { " (compact turns retention off)" } else { "" }
 }
 
-/// Returns the number of records in all partitions, as text. It says "at least" if the range of a partition is unknown.
-/// For a compacted topic it speaks of offsets, because not every offset has a record.
+/// Returns the number of records in all partitions, as text. For a compacted topic it speaks of offsets, because not
+/// every offset has a record.
 fn records(described: &TopicDescription) -> String {
+    if described.topic.config.is_compacted() {
+        size(described, "offset", "offsets")
+    } else {
+        size(described, "record", "records")
+    }
+}
+
+/// Returns the number of offsets in all partitions, with the noun `one` or `many`. The markers of transactions have
+/// offsets too. It says "at least" if the range of a partition is unknown.
+fn size(described: &TopicDescription, one: &str, many: &str) -> String {
     let counts = || described.partitions.iter().map(|partition| Some(partition.range?.count()));
-    let (one, many) = if described.topic.config.is_compacted() { ("offset", "offsets") } else { ("record", "records") };
     let known = counted(counts().flatten().sum(), one, many);
     if counts().all(|count| count.is_some()) { known } else { format!("at least {known}") }
 }

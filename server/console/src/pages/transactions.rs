@@ -31,7 +31,7 @@ pub(super) async fn transactions(visit: &Visit<'_>) -> Answer {
         (pager(skip as u64, ROWS as u64, all.len() as u64, &|skip| format!("/transactions?skip={skip}")))
         @if let Some(HeldUp { transaction, logs, groups }) = chosen {
             h2 { "Held up by " (transaction.transactional_id) }
-            @for group in groups { p { "Group " (group) " waits for its offsets." } }
+            @for group in groups { p { "It has uncommitted offsets of the group " (group) "." } }
             (table(&["Log", " Stable end", " Waiting", "Readers"], "No log.", html! { @for (name, log) in &logs { tr {
                 td { (log_link(name)) } (number(log.stable_end)) (number(log.waiting)) td.wrap { (log.reader_names()) }
             } } }))

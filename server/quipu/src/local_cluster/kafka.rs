@@ -14,6 +14,8 @@ const BLOCKS: u16 = 48;
 /// Consecutive ports, one for each node.
 pub(super) struct KafkaPorts {
     first: u16,
+    /// True if these ports were chosen because Kafka's usual ones were not free.
+    is_fallback: bool,
     /// Keeps other local clusters from choosing these ports while the nodes start or restart.
     _lock: Option<File>,
 }
@@ -23,7 +25,7 @@ impl LocalCluster {
     /// ones from 9092, 9192, … on. Call it before a node starts.
     pub async fn enable_kafka(&mut self, first: Option<u16>) -> Result<(), LocalClusterError> {
         self.kafka = match first {
-            Some(first) => self.are_free(first).await.then_some(KafkaPorts { first, _lock: None }),
+            Some(first) => self.are_free(first).await.then_some(KafkaPorts { first, is_fallback: false, _lock: None }),
             None => self.reserve_block().await,
         };
         if self.kafka.is_none() {
@@ -38,6 +40,11 @@ impl LocalCluster {
         self.kafka.as_ref().map(|ports| format!("127.0.0.1:{}", u64::from(ports.first) + node.get() - 1))
     }
 
+    /// Returns true if the nodes were to listen from port 9092 on, and had to take other ports.
+    pub fn has_missed_usual_kafka_port(&self) -> bool {
+        self.kafka.as_ref().is_some_and(|ports| ports.is_fallback)
+    }
+
     /// Finds the first block of free ports that no other local cluster has locked, and locks it.
     async fn reserve_block(&self) -> Option<KafkaPorts> {
         for first in (0..BLOCKS).map(|block| USUAL_PORT + block * BLOCK_PORTS) {
@@ -46,7 +53,7 @@ impl LocalCluster {
             let lock = File::create_new(&path).or_else(|_| File::open(&path)).ok();
             let is_reserved = matches!(lock.as_ref().map(File::try_lock), Some(Err(TryLockError::WouldBlock)));
             if !is_reserved && self.are_free(first).await {
-                return Some(KafkaPorts { first, _lock: lock });
+                return Some(KafkaPorts { first, is_fallback: first != USUAL_PORT, _lock: lock });
             }
         }
         None
