@@ -135,6 +135,7 @@ pub use moves::{
 pub use nodes::{
     ClusterStatus, Detour, DiskAccount, ForeignCaller, Founding, GroupProblem, GroupProblems, JournalCounters,
     LogFilterChange, LowSpace, NodeSecurity, NodeState, NodeStatus, Probation, ServiceCounters, WaitingNode,
+    WaitingReason,
 };
 pub use partitioner::partition_for_key;
 pub use placement::{DiskLoss, Placement, PlacementDescription, StopCheck};

@@ -44,9 +44,22 @@ pub struct WaitingNode {
     pub id: NodeId,
     /// Its address, `host:port`.
     pub address: String,
-    /// True if it was removed, and needs [`Placement::resume`](crate::Placement::resume). Otherwise it needs its former
-    /// data directory, or [`Placement::confirm_disk_loss`](crate::Placement::confirm_disk_loss).
-    pub was_removed: bool,
+    /// The reason why it cannot join.
+    pub reason: WaitingReason,
+}
+
+/// Reason why a node with an empty data directory cannot join.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum WaitingReason {
+    /// A log depends on its former data directory. It needs that directory, or
+    /// [`Placement::confirm_disk_loss`](crate::Placement::confirm_disk_loss).
+    #[default]
+    LossNotConfirmed,
+    /// It was removed, and needs [`Placement::resume`](crate::Placement::resume).
+    Removed,
+    /// A majority of the nodes has started empty. They need their former data directories.
+    NoMajority,
 }
 
 /// The result of one [request to create a cluster](crate::Client::create_cluster).

@@ -1,7 +1,7 @@
 //! Trims, which move a log's start forward.
 
 use quipu_protocol::v1::records_client::RecordsClient;
-use quipu_protocol::{CheckpointId, Offset, OffsetRange, v1};
+use quipu_protocol::{CheckpointId, Offset, OffsetRange, WriterEpoch, v1};
 
 use crate::cluster::Target;
 use crate::requests::decode;
@@ -31,6 +31,18 @@ impl Client {
         self.trim_log(log.into(), to, v1::TrimRequest::default()).await.map(|trimmed| trimmed.range)
     }
 
+    /// Same as [`trim`](Self::trim), for the holder of the writer epoch `epoch`. A primary should trim only in this way:
+    /// once it was replaced, the trim fails with [`TrimError::WriterFenced`], however late it arrives.
+    pub async fn trim_as_writer(
+        &self,
+        log: impl Into<LogRef<'_>>,
+        to: Offset,
+        epoch: WriterEpoch,
+    ) -> Result<OffsetRange, TrimError> {
+        let options = v1::TrimRequest { writer_epoch: Some(epoch.get()), ..Default::default() };
+        self.trim_log(log.into(), to, options).await.map(|trimmed| trimmed.range)
+    }
+
     /// Same as [`trim`](Self::trim), but ignores holds. Holds of deleted records are
     /// ended and returned. If an attempt has ended holds and its answer was lost, the retry does
     /// not return them. Checkpoints before `to` are deleted.
@@ -50,11 +62,11 @@ impl Client {
         self.trim_log(log.into(), to, v1::TrimRequest { force: true, deletable, ..Default::default() }).await
     }
 
-    /// Sends a trim. Only `force` and `deletable` are taken from `on_holds`; the log and the offset are filled in here.
-    async fn trim_log(&self, log: LogRef<'_>, to: Offset, on_holds: v1::TrimRequest) -> Result<Trimmed, TrimError> {
+    /// Sends a trim. The log and the offset are filled in here, and all other fields are taken from `options`.
+    async fn trim_log(&self, log: LogRef<'_>, to: Offset, options: v1::TrimRequest) -> Result<Trimmed, TrimError> {
         let name = log.name();
         let log_id = log.settled(self.cluster()).await.map_err(|error| LogError::of(name, error))?.get();
-        let request = || v1::TrimRequest { log: name.to_string(), to: to.get(), log_id, ..on_holds.clone() };
+        let request = || v1::TrimRequest { log: name.to_string(), to: to.get(), log_id, ..options.clone() };
         let call = |channel| async { RecordsClient::new(channel).trim(request()).await };
         let answer = self.cluster().call(Target::Leader(name.clone()), call).await;
         decode(answer.map_err(|error| TrimError::of(name, error))?).map_err(TrimError::from)

@@ -24,10 +24,13 @@ ENTRY = struct.Struct("<32sQ")
 
 
 # ANCHOR: upload
-def upload(log, offset, state):
-    """Stores `state`, which includes exactly the records before `offset`. Returns the checkpoint."""
+def upload(log, offset, state, writer_epoch=None):
+    """Stores `state`, which includes exactly the records before `offset`. Returns the checkpoint.
+
+    A primary passes its `writer_epoch`, so that the log refuses the checkpoint once that primary is replaced.
+    """
     # A retry has the same request id, and so gets the same upload.
-    request = messages.BeginUploadRequest(offset=offset, request_id=secrets.randbits(64))
+    request = messages.BeginUploadRequest(offset=offset, request_id=secrets.randbits(64), writer_epoch=writer_epoch)
     upload_id = log.call(CheckpointsStub, "BeginUpload", request).upload
 
     # Store the tree from the bottom up: the data, the lists that name the data, and the root that names the lists.
@@ -41,7 +44,7 @@ def upload(log, offset, state):
     root = put_chunk(log, upload_id, encode_list(LEVEL_ROOT, list_entries))
 
     # The answer has no checkpoint while the replicas are still copying chunks.
-    request = messages.CommitCheckpointRequest(upload=upload_id, bytes=len(state), root=root)
+    request = messages.CommitCheckpointRequest(upload=upload_id, bytes=len(state), root=root, writer_epoch=writer_epoch)
     deadline = time.monotonic() + COMMIT_SECONDS
     while time.monotonic() < deadline:
         response = log.call(CheckpointsStub, "CommitCheckpoint", request)

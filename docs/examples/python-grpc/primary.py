@@ -60,8 +60,7 @@ class Primary:
     # ANCHOR: checkpoint
     def store_checkpoint(self):
         state = json.dumps(self.values, sort_keys=True).encode()
-        # The offset is our own, and not the log's end: the log may have commits of a newer primary, which this state lacks.
-        return checkpoints.upload(self.log, self.next, state)
+        return checkpoints.upload(self.log, self.next, state, writer_epoch=self.epoch)
     # ANCHOR_END: checkpoint
 
     # ANCHOR: commit

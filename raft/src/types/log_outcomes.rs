@@ -46,7 +46,7 @@ pub struct Acquired {
     pub fenced_session: Option<quipu_protocol::WriterSessionId>,
 }
 
-/// The log's writer epoch is not the one that an acquisition expects. Nothing was changed.
+/// The log's writer epoch is not the one that a command expects. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EpochMismatch {
     /// The log's epoch; 0 if it has none.
@@ -272,7 +272,7 @@ pub enum LogReply {
     RewriteCommitted(Result<(), RewriteRefusal>),
     /// Acquired writer epoch.
     Acquired(Acquired),
-    /// The writer epoch was not acquired.
+    /// The command was refused, because it expects another writer epoch.
     EpochMismatch(EpochMismatch),
     /// Final outcome of an append.
     Resolved(Resolution),

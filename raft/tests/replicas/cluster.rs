@@ -14,7 +14,9 @@ use quipu_protocol::environment::{Environment, Spans};
 use quipu_protocol::{ClusterId, Incarnation, LogId, NodeId, Offset, OffsetRange, ReplicaId};
 use quipu_raft::group::{Resources, bootstrap};
 use quipu_raft::{GroupOptions, Machine, ProposeError, Role, StartError};
-use quipu_state::{AppendError, Appended, CommandError, HoldPolicy, LogOptions, LogReplica, TrimError};
+use quipu_state::{
+    AppendError, Appended, CommandError, HoldPolicy, LogOptions, LogReplica, TrimError, WriterCommandError,
+};
 use quipu_storage::journal::{Journal, JournalConfig, Owner, ReplicaKey};
 use quipu_storage::{Kv, MemoryDisk, MemoryKv};
 
@@ -181,7 +183,7 @@ impl Cluster {
             let leader = self.leader().await;
             match self.log(leader).trim(Offset::new(to), HoldPolicy::Refuse).await.map(|trimmed| trimmed.range) {
                 Ok(range) => return range,
-                Err(TrimError::Propose(ProposeError::NotLeader { .. })) => {}
+                Err(TrimError::Command(WriterCommandError::Propose(ProposeError::NotLeader { .. }))) => {}
                 Err(error) => panic!("the trim failed: {error}"),
             }
         }

@@ -16,7 +16,7 @@ use quipu_protocol::chunk_list::ChunkSize;
 use quipu_protocol::v1::checkpoint_refused::Reason;
 use quipu_protocol::v1::checkpoints_client::CheckpointsClient;
 use quipu_protocol::v1::error::Kind;
-use quipu_protocol::{Checkpoint, CheckpointId, LogId, LogName, Offset, OffsetRange, v1};
+use quipu_protocol::{Checkpoint, CheckpointId, LogId, LogName, Offset, OffsetRange, WriterEpoch, v1};
 
 use crate::cluster::{CallError, Cluster, NodeResponse, Target};
 use crate::{CheckpointError, Client, LogRef, RequestError};
@@ -49,6 +49,8 @@ pub struct Checkpoints {
     /// Id of the log; 0 before it is known. Shared by all clones.
     log_id: Arc<AtomicU64>,
     chunk_size: ChunkSize,
+    /// The writer epoch that changes carry.
+    writer_epoch: Option<u64>,
 }
 
 /// A log's checkpoints and its readable offsets, at one moment.
@@ -66,7 +68,7 @@ impl Client {
         let log: LogRef<'_> = log.into();
         let cluster = Arc::clone(self.cluster());
         let log_id = Arc::new(log.id_on_wire().into());
-        Checkpoints { cluster, log: log.name().clone(), log_id, chunk_size: ChunkSize::default() }
+        Checkpoints { cluster, log: log.name().clone(), log_id, chunk_size: ChunkSize::default(), writer_epoch: None }
     }
 }
 
@@ -77,6 +79,13 @@ impl Checkpoints {
     #[must_use]
     pub fn with_chunk_size(self, chunk_size: ChunkSize) -> Self {
         Self { chunk_size, ..self }
+    }
+
+    /// Makes uploads and deletions carry the writer epoch `epoch`. A primary should always do so: once it was replaced,
+    /// they fail with [`CheckpointError::WriterFenced`], even if the upload had begun before. Default: none.
+    #[must_use]
+    pub fn with_writer_epoch(self, epoch: WriterEpoch) -> Self {
+        Self { writer_epoch: Some(epoch.get()), ..self }
     }
 
     /// Returns the checkpoints from the lowest offset to the highest. Includes every checkpoint that
@@ -129,6 +138,7 @@ impl Checkpoints {
             offset: offset.get(),
             request_id: self.cluster.environment.random.next().max(1),
             unless_checkpoint_from: unless_from.map(Offset::get),
+            writer_epoch: self.writer_epoch,
         };
         let call = |channel| async { CheckpointsClient::new(channel).begin_upload(request.clone()).await };
         let answer = self.cluster.call(self.leader(), call).await?;
@@ -160,7 +170,8 @@ impl Checkpoints {
     /// [`CheckpointError::NotCommitted`] if `id` is a running upload: see [`abort_upload`](Self::abort_upload).
     pub async fn delete(&self, id: CheckpointId) -> Result<bool, CheckpointError> {
         let log_id = self.log_id().await?;
-        let request = || v1::DeleteCheckpointRequest { log: self.log.to_string(), log_id, id: id.get() };
+        let writer_epoch = self.writer_epoch;
+        let request = || v1::DeleteCheckpointRequest { log: self.log.to_string(), log_id, id: id.get(), writer_epoch };
         let call = |channel| async { CheckpointsClient::new(channel).delete_checkpoint(request()).await };
         let answer = self.cluster.call(self.leader(), call).await;
         Ok(answer.map_err(|error| CheckpointError::of(&self.log, error))?.value.deleted)

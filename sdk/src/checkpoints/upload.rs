@@ -190,8 +190,15 @@ impl CheckpointUpload {
         let upload = self.id.get();
         let bytes = self.bytes;
         let root = root.to_bytes();
-        let request =
-            || v1::CommitCheckpointRequest { log: log.to_string(), log_id, upload, bytes, root: root.clone() };
+        let writer_epoch = self.checkpoints.writer_epoch;
+        let request = || v1::CommitCheckpointRequest {
+            log: log.to_string(),
+            log_id,
+            upload,
+            bytes,
+            root: root.clone(),
+            writer_epoch,
+        };
         let call = |channel| async { CheckpointsClient::new(channel).commit_checkpoint(request()).await };
         let began = cluster.now();
         let limit = cluster.config.retry_timeout.saturating_add(Duration::from_millis(bytes / SLOWEST_COPY));

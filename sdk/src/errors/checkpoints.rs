@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quipu_protocol::v1::checkpoint_refused::Reason;
 use quipu_protocol::v1::error::Kind;
-use quipu_protocol::{CheckpointId, LogName, Offset, OffsetRange};
+use quipu_protocol::{CheckpointId, LogName, Offset, OffsetRange, WriterEpoch, v1};
 
 use super::operation::operation_error;
 use super::{CallError, Divergence, ReadError};
@@ -45,6 +45,20 @@ operation_error! {
         OtherUpload {
             /// Id of that upload.
             id: CheckpointId,
+        },
+        /// Another writer has acquired the log's writer epoch. Stop acting as the primary.
+        #[error("the writer is fenced: {holder:?} holds epoch {current}")]
+        WriterFenced {
+            /// The writer epoch now.
+            current: WriterEpoch,
+            /// Name of its holder.
+            holder: String,
+        },
+        /// The call's writer epoch was never acquired for this log.
+        #[error("that writer epoch was never acquired: the log's is {current}")]
+        EpochAhead {
+            /// The log's writer epoch; 0 if there is none.
+            current: WriterEpoch,
         },
         /// The log already keeps its maximum number of checkpoints, and all of them have higher offsets.
         #[error("the log keeps only checkpoints with higher offsets: see its keep_checkpoints")]
@@ -98,6 +112,10 @@ impl CheckpointError {
                 (Reason::OtherUpload, id) => Some(Self::OtherUpload { id }),
                 (Reason::NotNeeded | Reason::Unspecified, _) => None,
             },
+            Kind::Fenced(v1::Fenced { current_epoch, holder }) => {
+                Some(Self::WriterFenced { current: WriterEpoch::new(*current_epoch), holder: holder.clone() })
+            }
+            Kind::EpochAhead(ahead) => Some(Self::EpochAhead { current: WriterEpoch::new(ahead.current_epoch) }),
             _ => None,
         }
     }

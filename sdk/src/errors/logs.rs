@@ -111,6 +111,20 @@ operation_error! {
             /// Number of holds that are left out.
             more: u64,
         },
+        /// Another writer has acquired the log's writer epoch. Stop acting as the primary.
+        #[error("the writer is fenced: {holder:?} holds epoch {current}")]
+        WriterFenced {
+            /// The writer epoch now.
+            current: WriterEpoch,
+            /// Name of its holder.
+            holder: String,
+        },
+        /// The call's writer epoch was never acquired for this log.
+        #[error("that writer epoch was never acquired: the log's is {current}")]
+        EpochAhead {
+            /// The log's writer epoch; 0 if there is none.
+            current: WriterEpoch,
+        },
     }
 }
 
@@ -120,6 +134,10 @@ impl TrimError {
             Kind::RecordsHeld(v1::RecordsHeld { holds, more }) => {
                 Some(Self::RecordsHeld { holds: holds.iter().cloned().map(FromMessage::of).collect(), more: *more })
             }
+            Kind::Fenced(v1::Fenced { current_epoch, holder }) => {
+                Some(Self::WriterFenced { current: WriterEpoch::new(*current_epoch), holder: holder.clone() })
+            }
+            Kind::EpochAhead(ahead) => Some(Self::EpochAhead { current: WriterEpoch::new(ahead.current_epoch) }),
             _ => None,
         }
     }

@@ -12,7 +12,7 @@ use crate::wire::{FromMessage, MalformedResponse, TryFromMessage, node};
 use crate::{
     AlteredLog, ClusterStatus, CreatedLog, CursorHold, ForeignCaller, Hold, HoldState, HoldUsage, LogDescription,
     LogSummary, NodeSecurity, NodeState, NodeStatus, Probation, ReplicaDescription, ReplicaRole, ReplicaState,
-    WaitingNode,
+    WaitingNode, WaitingReason,
 };
 
 impl TryFromMessage<v1::AlterLogResponse> for AlteredLog {
@@ -122,8 +122,14 @@ impl FromMessage<v1::StatusResponse> for ClusterStatus {
 
 impl FromMessage<v1::WaitingNode> for WaitingNode {
     fn of(node: v1::WaitingNode) -> Self {
-        let was_removed = node.need() == v1::waiting_node::Need::Resumption;
-        Self { id: NodeId::new(node.id), address: node.address, was_removed }
+        let reason = match node.need() {
+            v1::waiting_node::Need::Confirmation | v1::waiting_node::Need::Unspecified => {
+                WaitingReason::LossNotConfirmed
+            }
+            v1::waiting_node::Need::Resumption => WaitingReason::Removed,
+            v1::waiting_node::Need::Majority => WaitingReason::NoMajority,
+        };
+        Self { id: NodeId::new(node.id), address: node.address, reason }
     }
 }
 

@@ -7,7 +7,8 @@ use futures_util::FutureExt;
 use futures_util::future::join;
 use quipu_protocol::v1;
 use quipu_sdk::{
-    AppendError, AppendId, Client, Offset, OffsetRange, Producer, ProducerConfig, Resolution, WriterEpoch, WriterError,
+    AppendError, AppendId, CheckpointError, Client, Offset, OffsetRange, Producer, ProducerConfig, Resolution,
+    TrimError, WriterEpoch, WriterError,
 };
 
 fn producer(client: &Client, config: ProducerConfig) -> Producer {
@@ -173,4 +174,41 @@ async fn settled_append_stays_unknown_if_its_producer_is_forgotten_or_its_log_de
         let (outcome, _) = settled(&cluster, OnAppend::LandAndAnswerLate, lose).await;
         assert!(matches!(outcome, Err(AppendError::OutcomeUnknown { append: Some(_), .. })), "{outcome:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn replaced_writer_cannot_trim_or_change_checkpoints() {
+    let cluster = ScriptedCluster::start(3).await;
+    cluster.fill(&["a", "b", "c", "d"]).await;
+    let client = cluster.client();
+    let old_epoch = client.acquire_writer(&log(), "db-1").await.expect("acquired").epoch;
+    let old_checkpoints = client.checkpoints(&log()).with_writer_epoch(old_epoch);
+    let kept = old_checkpoints.put(Offset::new(3), b"abc").await.expect("is the writer").checkpoint;
+    client.trim_as_writer(&log(), Offset::new(1), old_epoch).await.expect("is the writer");
+    let mut running_upload = old_checkpoints.upload(Offset::new(4)).await.expect("is the writer");
+    running_upload.write(b"abcd").await.expect("is stored");
+
+    let new_epoch = client.acquire_writer(&log(), "db-2").await.expect("acquired").epoch;
+
+    let refusals = [
+        running_upload.finish().await.expect_err("its commit is late"),
+        old_checkpoints.upload(Offset::new(4)).await.expect_err("is fenced"),
+        old_checkpoints.delete(kept.id).await.expect_err("is fenced"),
+    ];
+    for refusal in refusals {
+        assert!(
+            matches!(refusal, CheckpointError::WriterFenced { current, .. } if current == new_epoch),
+            "{refusal:?}"
+        );
+        assert!(refusal.has_no_side_effects() && !refusal.is_retryable());
+    }
+    let refusal = client.trim_as_writer(&log(), Offset::new(2), old_epoch).await.expect_err("is fenced");
+    assert!(matches!(&refusal, TrimError::WriterFenced { holder, .. } if holder == "db-2"), "{refusal:?}");
+    let unacquired = WriterEpoch::new(new_epoch.get() + 1);
+    let refusal = client.trim_as_writer(&log(), Offset::new(2), unacquired).await.expect_err("was never acquired");
+    assert!(matches!(refusal, TrimError::EpochAhead { current } if current == new_epoch), "{refusal:?}");
+
+    assert_eq!(client.checkpoints(&log()).list().await.expect("listed"), [kept]);
+    assert_eq!(client.describe_writer(&log()).await.expect("described").range, range(1, 4));
+    assert_eq!(client.trim_as_writer(&log(), Offset::new(2), new_epoch).await.expect("is the writer"), range(2, 4));
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quipu_sdk::{
     ByteCount, DiskAccount, LowSpace, NodePhase, NodeState, NodeStatus, Offset, ResyncPhase, TimeSpan, Timestamp,
-    WaitingNode,
+    WaitingNode, WaitingReason,
 };
 
 use crate::escape::escaped;
@@ -14,11 +14,14 @@ use crate::escape::escaped;
 const EXPIRY_WARNING: Duration = Duration::from_secs(30 * 86_400);
 
 /// Describes a node that cannot join without an operator.
-pub fn waiting(WaitingNode { id, was_removed, .. }: &WaitingNode) -> String {
-    if *was_removed {
-        return format!("node {id} was removed, but still runs, and asks to join");
+pub fn waiting(WaitingNode { id, reason, .. }: &WaitingNode) -> String {
+    match reason {
+        WaitingReason::Removed => format!("node {id} was removed, but still runs, and asks to join"),
+        WaitingReason::NoMajority => {
+            format!("node {id} has started with an empty data directory, like a majority of the nodes")
+        }
+        _ => format!("node {id} has started with an empty data directory, and waits for a confirmation"),
     }
-    format!("node {id} has started with an empty data directory, and waits for a confirmation")
 }
 
 /// Returns the word for the state of a node.

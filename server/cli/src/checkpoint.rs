@@ -9,7 +9,9 @@ use quipu_admin::failure::Failure;
 use quipu_admin::utc;
 use quipu_output as output;
 use quipu_output::Table;
-use quipu_sdk::{ByteCount, Checkpoint, CheckpointError, CheckpointId, CheckpointUpload, Client, Offset};
+use quipu_sdk::{
+    ByteCount, Checkpoint, CheckpointError, CheckpointId, CheckpointUpload, Checkpoints, Client, Offset, WriterEpoch,
+};
 use serde_json::{Value, json};
 use tokio::io::AsyncReadExt as _;
 
@@ -56,6 +58,9 @@ pub(crate) struct PutArguments {
     /// Offset of the first record that the state does not include.
     #[arg(long)]
     offset: u64,
+    /// Fail unless this is the log's writer epoch, so that a primary that was replaced changes nothing.
+    #[arg(long, value_name = "E", value_parser = clap::value_parser!(u64).range(1..))]
+    epoch: Option<u64>,
     /// Accept a state of 0 bytes.
     #[arg(long)]
     allow_empty: bool,
@@ -105,6 +110,9 @@ pub(crate) struct DeleteArguments {
     log: String,
     /// Id of the checkpoint.
     id: u64,
+    /// Fail unless this is the log's writer epoch, so that a primary that was replaced changes nothing.
+    #[arg(long, value_name = "E", value_parser = clap::value_parser!(u64).range(1..))]
+    epoch: Option<u64>,
 }
 
 /// End an upload. Succeeds if it has ended without a checkpoint.
@@ -130,10 +138,19 @@ impl CheckpointCommand {
     }
 }
 
+/// Returns the checkpoints of `log`. Changes to them carry the writer `epoch`, if there is one.
+fn checkpoints_of(client: &Client, log: &LogArgument, epoch: Option<u64>) -> Checkpoints {
+    let checkpoints = client.checkpoints(log);
+    match epoch {
+        Some(epoch) => checkpoints.with_writer_epoch(WriterEpoch::new(epoch)),
+        None => checkpoints,
+    }
+}
+
 async fn put(arguments: PutArguments, client: &Client) -> Result<(), Failure> {
     let log: LogArgument = arguments.log.parse()?;
     // The upload holds the records from the offset on, also while a command computes the state.
-    let mut upload = client.checkpoints(&log).upload(Offset::new(arguments.offset)).await?;
+    let mut upload = checkpoints_of(client, &log, arguments.epoch).upload(Offset::new(arguments.offset)).await?;
     match copy(&arguments, &mut upload).await {
         Err(failure @ Failure::Refused(_)) => {
             // If the abort fails, the upload expires by itself.
@@ -240,7 +257,7 @@ async fn list(arguments: &ListArguments, client: &Client) -> Result<(), Failure>
 async fn delete(arguments: &DeleteArguments, client: &Client) -> Result<(), Failure> {
     let log = arguments.log.parse::<LogArgument>()?;
     let id = CheckpointId::new(arguments.id);
-    let outcome = match client.checkpoints(&log).delete(id).await {
+    let outcome = match checkpoints_of(client, &log, arguments.epoch).delete(id).await {
         Ok(true) => "deleted",
         Ok(false) => "there is no",
         Err(error @ CheckpointError::NotCommitted { .. }) => {

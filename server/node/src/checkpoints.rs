@@ -17,10 +17,12 @@ use futures_util::future::join_all;
 use quipu_formats::peer::secure_chunks_request::{Chunks, Whole};
 use quipu_formats::stored;
 use quipu_formats::stored::checkpoint_command::Action;
-use quipu_protocol::{Checkpoint, CheckpointId, Digest, KEPT_CHECKPOINTS, LogConfig, MAX_KEPT_CHECKPOINTS, point};
+use quipu_protocol::{
+    Checkpoint, CheckpointId, Digest, KEPT_CHECKPOINTS, LogConfig, MAX_KEPT_CHECKPOINTS, WriterEpoch, point,
+};
 use quipu_raft::group::{BarrierError, ProposeError, Role};
 use quipu_raft::types::CheckpointRefusal;
-use quipu_state::log::{CommandError, LogReplica, LogView};
+use quipu_state::log::{CommandError, LogReplica, LogView, WriterCommandError};
 
 use crate::chunks::{ChunkError, ChunkReplication, Room};
 use crate::context::NodeContext;
@@ -44,9 +46,12 @@ pub enum CheckpointError {
     /// A command has failed, and its outcome may be unknown.
     #[error(transparent)]
     Command(#[from] CommandError),
+    /// A command under a writer epoch was fenced, or has failed.
+    #[error(transparent)]
+    WriterCommand(#[from] WriterCommandError),
 }
 
-/// Uploads and reads checkpoints.
+/// Uploads and reads checkpoints. A call with an `epoch` is refused unless that is the log's writer epoch.
 #[derive(derive_new::new)]
 #[new(visibility = "pub(crate)")]
 pub struct Checkpoints {
@@ -63,12 +68,13 @@ impl Checkpoints {
     pub async fn begin_upload(
         &self,
         log: &LogReplica,
+        epoch: Option<WriterEpoch>,
         request: stored::BeginUpload,
     ) -> Result<CheckpointId, CheckpointError> {
         if let Some(shortage) = log.space_shortage() {
             return Err(shortage.into());
         }
-        Ok(log.run_checkpoint(Action::Begin(request)).await??)
+        Ok(log.run_checkpoint_as_writer(epoch, Action::Begin(request)).await??)
     }
 
     /// Stores chunks of `upload` on a majority, and pins them. A chunk without data is only pinned. Returns the
@@ -95,6 +101,7 @@ impl Checkpoints {
     pub async fn commit_checkpoint(
         &self,
         log: &LogReplica,
+        epoch: Option<WriterEpoch>,
         upload: CheckpointId,
         (root, bytes): (Digest, u64),
     ) -> Result<Option<Checkpoint>, CheckpointError> {
@@ -118,7 +125,7 @@ impl Checkpoints {
             return Ok(None);
         }
         let commit = commit_command(&log.settings(), upload, root, bytes);
-        Ok(Some(log.run_checkpoint(Action::Commit(commit)).await??))
+        Ok(Some(log.run_checkpoint_as_writer(epoch, Action::Commit(commit)).await??))
     }
 
     /// Ends `upload`. Returns true if it was running.
@@ -133,8 +140,13 @@ impl Checkpoints {
     ///
     /// # Errors
     /// If `id` is a running upload. The call may be repeated, whatever the outcome of the first attempt.
-    pub async fn delete_checkpoint(&self, log: &LogReplica, id: CheckpointId) -> Result<bool, CheckpointError> {
-        Ok(log.run_checkpoint(Action::Delete(id.get())).await??)
+    pub async fn delete_checkpoint(
+        &self,
+        log: &LogReplica,
+        epoch: Option<WriterEpoch>,
+        id: CheckpointId,
+    ) -> Result<bool, CheckpointError> {
+        Ok(log.run_checkpoint_as_writer(epoch, Action::Delete(id.get())).await??)
     }
 
     /// Returns a chunk of `checkpoint` of the log of `view`. Gets it from a peer if this node has no

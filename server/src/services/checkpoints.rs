@@ -5,7 +5,7 @@ use quipu_node::{CheckpointError, ChunkError};
 use quipu_protocol::chunk_list::{MAX_CHUNK_BYTES, MAX_CHUNKS_PER_CALL};
 use quipu_protocol::v1::checkpoint_refused::Reason;
 use quipu_protocol::v1::session::Phase;
-use quipu_protocol::{CheckpointId, Digest, Offset, OffsetRange, v1};
+use quipu_protocol::{CheckpointId, Digest, Offset, OffsetRange, WriterEpoch, v1};
 use quipu_raft::CheckpointRefusal;
 
 use super::log::{Log, open_local};
@@ -21,8 +21,9 @@ pub(super) async fn begin_upload(
 ) -> Result<v1::BeginUploadResponse, v1::Error> {
     let v1::BeginUploadRequest { offset, request_id, unless_checkpoint_from, .. } = request;
     let log = Log::open_for_restore(permit, request.log_id).await?;
+    let epoch = request.writer_epoch.map(WriterEpoch::new);
     let begin = stored::BeginUpload { offset, request_id, unless_checkpoint_from };
-    match permit.node().checkpoints().begin_upload(log.replica()?, begin).await {
+    match permit.node().checkpoints().begin_upload(log.replica()?, epoch, begin).await {
         Ok(upload) => Ok(v1::BeginUploadResponse { upload: upload.get(), log_id: log.id().get() }),
         Err(CheckpointError::Refused(CheckpointRefusal::OutOfRange(range))) => {
             Err(v1::Error::out_of_range(Offset::new(offset), range))
@@ -67,7 +68,8 @@ pub(super) async fn commit_checkpoint(
     let content = (digest("root", &request.root)?, request.bytes);
     let upload = CheckpointId::new(request.upload);
     let log = Log::open_for_restore(permit, request.log_id).await?;
-    let answer = permit.node().checkpoints().commit_checkpoint(log.replica()?, upload, content).await;
+    let epoch = request.writer_epoch.map(WriterEpoch::new);
+    let answer = permit.node().checkpoints().commit_checkpoint(log.replica()?, epoch, upload, content).await;
     let checkpoint = answer.map_err(|error| refused(Some(&log), upload, error))?;
     Ok(v1::CommitCheckpointResponse { checkpoint: checkpoint.map(v1::Checkpoint::of) })
 }
@@ -109,7 +111,8 @@ pub(super) async fn delete_checkpoint(
 ) -> Result<v1::DeleteCheckpointResponse, v1::Error> {
     let id = CheckpointId::new(request.id);
     let log = Log::open_for_restore(permit, request.log_id).await?;
-    let answer = permit.node().checkpoints().delete_checkpoint(log.replica()?, id).await;
+    let epoch = request.writer_epoch.map(WriterEpoch::new);
+    let answer = permit.node().checkpoints().delete_checkpoint(log.replica()?, epoch, id).await;
     let deleted = answer.map_err(|error| refused(Some(&log), id, error))?;
     Ok(v1::DeleteCheckpointResponse { deleted })
 }
@@ -168,6 +171,7 @@ fn refused(leader_log: Option<&Log>, id: CheckpointId, error: CheckpointError) -
         (CheckpointError::Chunks(ChunkError::Invalid(reason)), _) => v1::Error::invalid_argument("chunks", reason),
         (CheckpointError::Barrier(error), Some(log)) => log.unanswered(error),
         (CheckpointError::Command(error), Some(log)) => log.refused(error),
+        (CheckpointError::WriterCommand(error), Some(log)) => log.refused_as_writer(error),
         (error, _) => v1::Error::unavailable(error),
     }
 }

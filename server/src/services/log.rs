@@ -25,7 +25,7 @@ use quipu_protocol::{CursorName, LogConfig, LogId, LogName, OffsetRange, Resolut
 use quipu_raft::{BarrierError, CursorAnswer};
 use quipu_state::{
     AppendConditions, AppendError, Appended, BatchRefusal, CommandError, CursorAction, LogReplica, Newcomers,
-    Timestamps, WeakReplica, check_batch, limits_timestamps,
+    Timestamps, WeakReplica, WriterCommandError, check_batch, limits_timestamps,
 };
 
 use super::permit::{LogRef, Permit};
@@ -247,6 +247,15 @@ impl Log {
     /// Converts the error of a command to the log.
     pub(super) fn refused(&self, error: impl Into<CommandError>) -> v1::Error {
         error_mapping::of_command(&self.shared.node, &self.name, error.into())
+    }
+
+    /// Converts the error of a command that may carry its caller's writer epoch.
+    pub(super) fn refused_as_writer(&self, error: WriterCommandError) -> v1::Error {
+        match error {
+            WriterCommandError::Fenced { current, holder } => v1::Error::fenced(current, &holder),
+            WriterCommandError::EpochAhead { current } => v1::Error::epoch_ahead(current),
+            WriterCommandError::Propose(error) => self.refused(error),
+        }
     }
 
     /// Converts the error of a request that the log's leader has to confirm.

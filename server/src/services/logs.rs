@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use quipu_protocol::{ClusterId, LogConfig, LogId, LogName, LogPattern, NodeAddress, Offset, TopicName, UserName, v1};
+use quipu_protocol::{
+    ClusterId, LogConfig, LogId, LogName, LogPattern, NodeAddress, Offset, TopicName, UserName, WriterEpoch, v1,
+};
 use quipu_raft::Trimmed;
 use quipu_state::{Hold, HoldPolicy, TrimError};
 
@@ -111,15 +113,16 @@ pub(super) async fn trim(permit: &Permit, request: v1::TrimRequest) -> Result<v1
     if replica.log_range().stable_end < to {
         permit.node().transactions().resolve_open_in(log.id()).await;
     }
-    let mut outcome = replica.trim(to, holds).await;
+    let epoch = request.writer_epoch.map(WriterEpoch::new);
+    let mut outcome = replica.trim_as_writer(epoch, to, holds).await;
     if let Err(TrimError::Held(holds)) = &outcome
         && let Some(users) = Box::pin(deleted_owners(permit, holds)).await
     {
-        outcome = replica.trim(to, HoldPolicy::EndOf(users)).await;
+        outcome = replica.trim_as_writer(epoch, to, HoldPolicy::EndOf(users)).await;
     }
     let Trimmed { range, ended } = outcome.map_err(|error| match error {
         TrimError::Held(holds) => v1::Error::records_held(holds.into_iter().map(Into::into).collect()),
-        TrimError::Propose(error) => log.refused(error),
+        TrimError::Command(error) => log.refused_as_writer(error),
     })?;
     Ok(v1::TrimResponse {
         ended_holds: ended.into_iter().map(Into::into).collect(),

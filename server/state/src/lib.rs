@@ -33,7 +33,7 @@ pub use log::{
     CursorHold, CursorTotals, CursorView, ForgottenBatch, Hold, HoldPolicy, HoldState, HoldUsage, Isolation,
     LogMachine, LogOptions, LogRange, LogReplica, LogView, MAX_CARRIED_BYTES, MAX_CARRIED_COMMITS,
     MAX_CURSOR_METADATA_BYTES, MAX_CURSORS, MAX_HOLDER_BYTES, MAX_HOLDS, Newcomers, ProducerState, REQUEST_ID_BYTES,
-    ReadError, ReadResult, Retained, Retention, SeekResult, Timestamps, TrimError, WeakReplica, WriterLease,
-    WriterStatus, allocated_at, check_batch, limits_timestamps, next_producer_id,
+    ReadError, ReadResult, Retained, Retention, SeekResult, Timestamps, TrimError, WeakReplica, WriterCommandError,
+    WriterLease, WriterStatus, allocated_at, check_batch, limits_timestamps, next_producer_id,
 };
 pub use rounds::RoundBudget;

@@ -37,8 +37,14 @@ async fn put(node: &Node, upload: u64, chunks: Vec<v1::Chunk>) -> Result<Vec<u32
 }
 
 async fn commit(node: &Node, root: &v1::Chunk, bytes: u64) -> Result<v1::Checkpoint, Status> {
-    let request =
-        v1::CommitCheckpointRequest { log: LOG.to_owned(), log_id: 0, upload: 1, bytes, root: root.hash.clone() };
+    let request = v1::CommitCheckpointRequest {
+        log: LOG.to_owned(),
+        log_id: 0,
+        upload: 1,
+        bytes,
+        root: root.hash.clone(),
+        writer_epoch: None,
+    };
     loop {
         let answer = within(CheckpointsClient::new(node.channel()).commit_checkpoint(request.clone())).await?;
         if let Some(checkpoint) = answer.into_inner().checkpoint {

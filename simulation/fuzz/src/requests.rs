@@ -526,8 +526,14 @@ fn leadership_seeds() -> [(u8, Vec<u8>); 9] {
         session,
     };
     let poll = v1::DescribeWriterRequest { log: log(), log_id, wait_ms: 5, known_epoch: 2, known_has_lease: true };
-    let upload =
-        v1::BeginUploadRequest { log: log(), log_id, offset: 3, request_id: 8, unless_checkpoint_from: Some(3) };
+    let upload = v1::BeginUploadRequest {
+        log: log(),
+        log_id,
+        offset: 3,
+        request_id: 8,
+        unless_checkpoint_from: Some(3),
+        writer_epoch: None,
+    };
     [
         (37, v1::OpenWriterSessionRequest { shard: 2, timeout_ms: 400 }.encode_to_vec()),
         (13, acquisition.encode_to_vec()),
@@ -560,10 +566,11 @@ fn checkpoint_seeds() -> [Vec<u8>; 9] {
     [
         v1::BeginUploadRequest { log: log(), log_id, offset: 3, request_id: 9, ..Default::default() }.encode_to_vec(),
         v1::PutChunksRequest { log: log(), log_id, upload: 1, chunks }.encode_to_vec(),
-        v1::CommitCheckpointRequest { log: log(), log_id, upload: 1, bytes: 5, root: hash.clone() }.encode_to_vec(),
+        v1::CommitCheckpointRequest { log: log(), log_id, upload: 1, bytes: 5, root: hash.clone(), writer_epoch: None }
+            .encode_to_vec(),
         v1::ListCheckpointsRequest { log: log(), log_id, is_local: false }.encode_to_vec(),
         v1::ReadChunkRequest { log: log(), log_id, checkpoint: 1, hash, session: Some(session()) }.encode_to_vec(),
-        v1::DeleteCheckpointRequest { log: log(), log_id, id: 1 }.encode_to_vec(),
+        v1::DeleteCheckpointRequest { log: log(), log_id, id: 1, writer_epoch: Some(1) }.encode_to_vec(),
         v1::CountBytesRequest { log: log(), log_id, from: 3, to: 4 }.encode_to_vec(),
         Vec::new(),
         v1::AbortUploadRequest { log: log(), log_id, upload: 1 }.encode_to_vec(),

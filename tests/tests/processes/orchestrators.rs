@@ -51,6 +51,18 @@ async fn start_with_a_wrong_mount_gives_up_no_log() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn doctor_names_the_empty_directories_of_a_majority() {
+    let cluster = Cluster::start(3).await;
+    cluster.appends("orders", 1).await;
+    let empty_nodes = [2, 3].map(|number| cluster.node(number).kill());
+    for node in empty_nodes {
+        node.erase_data().start();
+    }
+    doctor_finds(&cluster, "[empty-majority:2]").await;
+    doctor_finds(&cluster, "[empty-majority:3]").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn confirmation_of_a_loss_names_the_logs_and_covers_no_later_loss() {
     let cluster = Cluster::of(3).with_http().start().await;
     let node = create_single(&cluster).await;

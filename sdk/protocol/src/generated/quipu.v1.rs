@@ -312,9 +312,9 @@ pub struct NoSpace {
     #[prost(uint64, tag = "3")]
     pub bound: u64,
 }
-/// Another holder has acquired the log's writer epoch. Nothing was changed, and no append
+/// Another holder has acquired the log's writer epoch. Nothing was changed, and no call
 /// under the older epoch will ever succeed. To write again, acquire the writer epoch
-/// again.
+/// again, and then replay the log: it may have records that your state lacks.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Fenced {
     #[prost(uint64, tag = "1")]
@@ -322,7 +322,7 @@ pub struct Fenced {
     #[prost(string, tag = "2")]
     pub holder: ::prost::alloc::string::String,
 }
-/// The writer epoch of the append was never acquired. Nothing was changed.
+/// The writer epoch of the call was never acquired. Nothing was changed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EpochAhead {
     /// Present epoch; 0 if there is none.
@@ -2493,6 +2493,9 @@ pub struct BeginUploadRequest {
     /// offset, or an upload that was renewed in the last 2 minutes. Other uploads are ended.
     #[prost(uint64, optional, tag = "5")]
     pub unless_checkpoint_from: ::core::option::Option<u64>,
+    /// See TrimRequest.
+    #[prost(uint64, optional, tag = "6")]
+    pub writer_epoch: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BeginUploadResponse {
@@ -2542,6 +2545,9 @@ pub struct CommitCheckpointRequest {
     pub bytes: u64,
     #[prost(bytes = "bytes", tag = "5")]
     pub root: ::prost::bytes::Bytes,
+    /// See TrimRequest.
+    #[prost(uint64, optional, tag = "6")]
+    pub writer_epoch: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CommitCheckpointResponse {
@@ -2599,6 +2605,9 @@ pub struct DeleteCheckpointRequest {
     /// Id of the checkpoint.
     #[prost(uint64, tag = "3")]
     pub id: u64,
+    /// See TrimRequest.
+    #[prost(uint64, optional, tag = "4")]
+    pub writer_epoch: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteCheckpointResponse {
@@ -3568,6 +3577,10 @@ pub struct TrimRequest {
     /// If set, even a forced trim is rejected as RecordsHeld if it would delete other checkpoints than these.
     #[prost(message, optional, tag = "51")]
     pub deletable: ::core::option::Option<CheckpointIds>,
+    /// Writer epoch of the caller. If set, the call is rejected as Fenced or EpochAhead unless this is
+    /// the log's epoch. A primary should always set it, so that it cannot trim after it was replaced.
+    #[prost(uint64, optional, tag = "4")]
+    pub writer_epoch: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TrimResponse {
@@ -4462,6 +4475,8 @@ pub mod waiting_node {
         Confirmation = 1,
         /// The node was removed. Placement.ChangeNode with the phase ACTIVE lets it return.
         Resumption = 2,
+        /// A majority of the nodes has started empty, so that the cluster cannot admit any of them.
+        Majority = 3,
     }
     impl Need {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -4473,6 +4488,7 @@ pub mod waiting_node {
                 Self::Unspecified => "NEED_UNSPECIFIED",
                 Self::Confirmation => "NEED_CONFIRMATION",
                 Self::Resumption => "NEED_RESUMPTION",
+                Self::Majority => "NEED_MAJORITY",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -4481,6 +4497,7 @@ pub mod waiting_node {
                 "NEED_UNSPECIFIED" => Some(Self::Unspecified),
                 "NEED_CONFIRMATION" => Some(Self::Confirmation),
                 "NEED_RESUMPTION" => Some(Self::Resumption),
+                "NEED_MAJORITY" => Some(Self::Majority),
                 _ => None,
             }
         }

@@ -126,7 +126,7 @@ macro_rules! with_log_settings {
                 number: 4, in alterations 4;
                 range: 1 => u64::MAX, Milliseconds;
                 default: 0, "unlimited";
-                help: "Time to keep records, in milliseconds. Time without a leader and jumps of clocks do not count.";
+                help: "Time to keep records, in milliseconds, or with a unit on the command line, such as 7d. Time without a leader and jumps of clocks do not count.";
             }
             codecs: Codecs {
                 number: 5, in alterations 5;

@@ -1,7 +1,7 @@
 //! Checks of the cluster's members: nodes that wait to join, nodes that are drained, and nodes of a second cluster.
 
 use quipu_output::counted;
-use quipu_sdk::{ForeignCaller, NodePhase, NodePlacement, WaitingNode};
+use quipu_sdk::{ForeignCaller, NodePhase, NodePlacement, WaitingNode, WaitingReason};
 
 use super::finding::Finding;
 use super::finding::Severity::{Problem, Warning};
@@ -46,10 +46,16 @@ fn second_cluster(survey: &Survey) -> Option<Finding> {
 
 /// Reports a node that cannot join without an operator.
 fn waiting_node(node @ WaitingNode { id, .. }: &WaitingNode) -> Finding {
-    if node.was_removed {
+    if node.reason == WaitingReason::Removed {
         return Warning
             .of("removed-node", id, waiting(node))
             .advice("It serves nothing. Stop its process, or let it return:", format!("quipu node resume {id}"));
+    }
+    if node.reason == WaitingReason::NoMajority {
+        return Problem.of("empty-majority", id, waiting(node)).advice(
+            "Their disks may only be unmounted. First stop all empty nodes, then mount their disks, and then start them.",
+            "quipu status",
+        );
     }
     Problem.of("empty-directory", id, waiting(node)).advice(
         "A log may depend on its former one. Mount that if it still exists. Only if it is gone for good:",

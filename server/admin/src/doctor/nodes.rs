@@ -159,7 +159,9 @@ fn replicas(node: &NodeStatus, _: &Survey, site: &Site) -> Option<Finding> {
     };
     if node.state == NodeState::Resyncing || node.low_space.is_some() {
         let finding = Problem.of("resync", id, format!("node {id} is behind with {count}"));
-        let reason = format!("{example}It catches up by itself. Stop no other node until then.");
+        let condition =
+            if node.low_space.is_some() { "once its disk has space" } else { "while a majority of the nodes is up" };
+        let reason = format!("{example}It catches up by itself {condition}. Stop no other node until then.");
         return Some(finding.advice(reason, "quipu top"));
     }
     let finding = Problem.of("failed-replicas", id, format!("node {id} lacks {count}"));

@@ -6,7 +6,7 @@ use clap::Args;
 use quipu_admin::failure::Failure;
 use quipu_admin::utc;
 use quipu_output::{self as output, counted};
-use quipu_sdk::{ByteCount, Checkpoint, Client, Hold, Offset, TrimError, Trimmed};
+use quipu_sdk::{ByteCount, Checkpoint, Client, Hold, Offset, TrimError, Trimmed, WriterEpoch};
 
 use super::delete::ask;
 use crate::log_argument::{self, LogArgument};
@@ -34,6 +34,9 @@ pub(crate) struct TrimArguments {
     /// Do not ask before checkpoints are deleted. Required for that if standard input is not a terminal.
     #[arg(long, requires = "force")]
     yes: bool,
+    /// Fail unless this is the log's writer epoch, so that a primary that was replaced changes nothing.
+    #[arg(long, value_name = "E", value_parser = clap::value_parser!(u64).range(1..), conflicts_with = "force")]
+    epoch: Option<u64>,
     /// Print one line of JSON.
     #[arg(long)]
     json: bool,
@@ -49,6 +52,8 @@ pub(super) async fn run(arguments: TrimArguments, client: &Client) -> Result<(),
             trim_after_asking(&log, to, client).await?
         };
         (trimmed.range, trimmed.ended_holds)
+    } else if let Some(epoch) = arguments.epoch {
+        (client.trim_as_writer(&log, to, WriterEpoch::new(epoch)).await?, Vec::new())
     } else {
         (client.trim(&log, to).await?, Vec::new())
     };

@@ -231,7 +231,12 @@ fn to_json(status: &ClusterStatus) -> Value {
 }
 
 fn waiting_to_json(node: &quipu_sdk::WaitingNode) -> Value {
-    json!({ "id": node.id.get(), "address": node.address, "was_removed": node.was_removed })
+    let reason = match node.reason {
+        quipu_sdk::WaitingReason::Removed => "removed",
+        quipu_sdk::WaitingReason::NoMajority => "no-majority",
+        _ => "loss-not-confirmed",
+    };
+    json!({ "id": node.id.get(), "address": node.address, "reason": reason })
 }
 
 /// Returns `node` as JSON. The keys `archive`, `disk`, `security`, `detours` and `probation` are omitted if they have no

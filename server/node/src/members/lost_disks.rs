@@ -83,9 +83,9 @@ fn describe_loss(catalog: &Catalog, here: NodeId, lost: &BTreeSet<NodeId>) -> Op
     }
     let list: Vec<String> = lost.iter().map(ToString::to_string).collect();
     Some(format!(
-        "nodes {} have lost their data directories, which is a majority of the cluster; node {here} still has its copy \
-         of {} logs. Stop the empty nodes and put one of their data directories back. If none is left, `quipu recover` \
-         lets the cluster go on with what node {here} has",
+        "nodes {} have started with empty data directories, which is a majority of the cluster; node {here} still has \
+         its copy of {} logs. Stop all empty nodes, check their mounts, and put their data directories back. Only if \
+         these are gone for good, `quipu recover` lets the cluster go on with what node {here} has",
         list.join(", "),
         catalog.count()
     ))
@@ -112,7 +112,7 @@ mod tests {
         assert_eq!(describe_loss(&catalog, node(3), &BTreeSet::new()), None);
         assert_eq!(describe_loss(&catalog, node(3), &[node(1)].into()), None);
         let both = describe_loss(&catalog, node(3), &[node(1), node(2)].into()).expect("a majority");
-        assert!(both.starts_with("nodes 1, 2 have lost") && both.contains("node 3 still has"), "{both}");
+        assert!(both.starts_with("nodes 1, 2 have started") && both.contains("node 3 still has"), "{both}");
     }
 
     #[test]

@@ -199,8 +199,9 @@ impl Members {
         }
         self.context.peers().record_start(&from)?;
         let not_now = |error: CatalogError| {
-            let why = self.could_not_join(&from).unwrap_or_else(|| error.to_string());
-            refusal(Reason::NotNow, why)
+            let Some(loss) = self.could_not_join(&from) else { return refusal(Reason::NotNow, error.to_string()) };
+            self.note_waiting(&from, Need::Majority);
+            refusal(Reason::NotNow, loss)
         };
         let reply = self.call_leader(catalog::register(&from), JOIN_TIMEOUT).await.map_err(not_now)?;
         match reply.outcome {
@@ -216,11 +217,14 @@ impl Members {
 
     /// Records the node `from` for the cluster's status, if only an operator can end its `refusal`.
     fn note_if_waiting(&self, from: &Introduction, refusal: &Refusal) {
-        let need = match refusal.reason() {
-            Reason::LossNotConfirmed => Need::Confirmation,
-            Reason::NotResumed => Need::Resumption,
-            _ => return,
-        };
+        match refusal.reason() {
+            Reason::LossNotConfirmed => self.note_waiting(from, Need::Confirmation),
+            Reason::NotResumed => self.note_waiting(from, Need::Resumption),
+            _ => {}
+        }
+    }
+
+    fn note_waiting(&self, from: &Introduction, need: Need) {
         let waiting =
             WaitingNode { id: from.node, address: from.address.clone(), disk: from.incarnation, need: need.into() };
         self.context.waiting_nodes().record(waiting, self.context.clock().monotonic());

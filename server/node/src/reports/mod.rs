@@ -174,7 +174,7 @@ impl Reports {
             let node = NodeId::new(waiting.id);
             match waiting.need() {
                 Need::Resumption => catalog.awaits_resumption(node),
-                Need::Confirmation | Need::Unspecified => {
+                Need::Confirmation | Need::Majority | Need::Unspecified => {
                     let is_admitted = catalog.has_disk(node, Incarnation::new(waiting.disk));
                     catalog.nodes().contains_key(&node) && !is_admitted && !reachable.contains(&node)
                 }

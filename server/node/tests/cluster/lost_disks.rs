@@ -144,7 +144,14 @@ async fn two_lost_disks_of_three_do_not_make_a_new_cluster() {
     }
     assert_eq!(cluster.node(3).reports().cluster_status().await.cluster_id, id);
     let loss = cluster.eventually("node 3 says what is lost", async || cluster.node(3).lost_majority()).await;
-    assert!(loss.starts_with("nodes 1, 2 have lost their data directories"), "{loss}");
+    assert!(loss.starts_with("nodes 1, 2 have started with empty data directories"), "{loss}");
+    cluster
+        .eventually("the status names both empty nodes", async || {
+            let waiting = cluster.node(3).reports().cluster_status().await.waiting_nodes;
+            let needs: Vec<_> = waiting.iter().map(|node| (node.id, node.need())).collect();
+            (needs == [1, 2].map(|node| (node, v1::waiting_node::Need::Majority))).then_some(())
+        })
+        .await;
 
     for lost in [1, 2] {
         cluster.kill(lost);

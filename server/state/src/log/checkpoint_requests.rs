@@ -2,11 +2,11 @@
 
 use quipu_formats::stored;
 use quipu_formats::stored::log_command::Command as LogCommand;
-use quipu_protocol::{Checkpoint, CheckpointId, OffsetRange};
+use quipu_protocol::{Checkpoint, CheckpointId, OffsetRange, WriterEpoch};
 use quipu_raft::group::{BarrierError, ProposeError};
 use quipu_raft::types::{CheckpointAnswer, CheckpointRefusal, Outcome};
 
-use super::{LogReplica, checkpoints};
+use super::{LogReplica, WriterCommandError, checkpoints};
 
 impl LogReplica {
     /// Proposes a command to a checkpoint or an upload, without waiting to share an entry. Every such command may be
@@ -17,6 +17,18 @@ impl LogReplica {
     ) -> Result<Result<T, CheckpointRefusal>, ProposeError> {
         let command = LogCommand::Checkpoint(stored::CheckpointCommand { action: Some(action) });
         let answer: Result<CheckpointAnswer, _> = self.inner.group.outcome_of(self.inner.commands.now(command)).await?;
+        Ok(answer.map(T::of))
+    }
+
+    /// Same as [`run_checkpoint`](Self::run_checkpoint), but refused if there is an `epoch`, and it is not the log's
+    /// writer epoch.
+    pub async fn run_checkpoint_as_writer<T: Outcome<CheckpointAnswer>>(
+        &self,
+        epoch: Option<WriterEpoch>,
+        action: stored::checkpoint_command::Action,
+    ) -> Result<Result<T, CheckpointRefusal>, WriterCommandError> {
+        let command = LogCommand::Checkpoint(stored::CheckpointCommand { action: Some(action) });
+        let answer: Result<CheckpointAnswer, _> = self.run_as_writer(epoch, command).await?;
         Ok(answer.map(T::of))
     }
 

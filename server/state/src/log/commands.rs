@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quipu_formats::stored;
 use quipu_formats::stored::log_command::Command;
 use quipu_protocol::batch::Producer;
-use quipu_protocol::{ProducerId, Timestamp};
+use quipu_protocol::{ProducerId, Timestamp, WriterEpoch};
 use quipu_raft::clocks::{NodeClock, Stamp};
 use quipu_raft::machine::RULES;
 use quipu_raft::types;
@@ -55,19 +55,31 @@ impl Commands {
         self.at(self.clock.stamp(), command, Bytes::new())
     }
 
+    /// Encodes a command with the current time. If there is an `epoch`, the log refuses the command unless that is its
+    /// writer epoch.
+    pub(super) fn now_as_writer(&self, epoch: Option<WriterEpoch>, command: Command) -> types::Command {
+        let writer_epoch = epoch.map(WriterEpoch::get);
+        types::Command::encode(&stored::LogCommand { writer_epoch, ..self.stamped(self.clock.stamp(), command) })
+    }
+
     /// Encodes a command with the time `stamp` and the `trace` that it belongs to.
     pub(super) fn at(&self, stamp: Stamp, command: Command, trace: Bytes) -> types::Command {
+        types::Command::encode(&stored::LogCommand { trace, ..self.stamped(stamp, command) })
+    }
+
+    fn stamped(&self, stamp: Stamp, command: Command) -> stored::LogCommand {
         // Without a catalog, both bounds are 0, which the log reads as "no bound".
         let issued = self.issued.as_ref().map(|issued| issued.0(stamp.at)).unwrap_or_default();
-        types::Command::encode(&stored::LogCommand {
+        stored::LogCommand {
             stamp: stamp.at.get(),
             command: Some(command),
-            trace,
+            trace: Bytes::new(),
             rules: RULES,
             unissued_producer: issued.unissued.get(),
             steady_ms: stamp.steady_ms,
             next_producer: issued.next.get(),
-        })
+            writer_epoch: None,
+        }
     }
 }
 

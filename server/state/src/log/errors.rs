@@ -182,15 +182,37 @@ pub enum CursorError {
     Command(#[from] CommandError),
 }
 
+/// Errors of a command that may carry its caller's writer epoch.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum WriterCommandError {
+    /// Another holder has acquired the writer epoch. Nothing was changed.
+    #[error("the writer is fenced: {holder:?} holds epoch {current}")]
+    Fenced {
+        /// The log's writer epoch.
+        current: WriterEpoch,
+        /// Name of its holder.
+        holder: String,
+    },
+    /// The command's writer epoch was never acquired. Nothing was changed.
+    #[error("that writer epoch was never acquired: the log's is {current}")]
+    EpochAhead {
+        /// The log's writer epoch; 0 if there is none.
+        current: WriterEpoch,
+    },
+    /// The command was not proposed, or its outcome is unknown.
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
+}
+
 /// Errors of a trim.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TrimError {
     /// The trim would delete records that cursors hold. Nothing was changed.
     #[error("the trim would delete records that cursors hold")]
     Held(Vec<Hold>),
-    /// The trim was not proposed, or its outcome is unknown.
+    /// The trim was fenced or not proposed, or its outcome is unknown.
     #[error(transparent)]
-    Propose(#[from] ProposeError),
+    Command(#[from] WriterCommandError),
 }
 
 /// Errors of a read.

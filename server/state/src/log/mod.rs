@@ -52,7 +52,7 @@ use quipu_formats::stored::log_command::Command as LogCommand;
 use quipu_protocol::batch::Producer;
 use quipu_protocol::environment::{Environment, Task};
 use quipu_protocol::trace::TraceContext;
-use quipu_protocol::{LogConfig, Offset, OffsetRange, Resolution, Timestamp};
+use quipu_protocol::{LogConfig, Offset, OffsetRange, Resolution, Timestamp, WriterEpoch};
 use quipu_raft::clocks::NodeClock;
 use quipu_raft::group::{BarrierError, Group, ProposeError, Resources, Staleness, StartError, Transport};
 use quipu_raft::machine::GroupTime;
@@ -77,7 +77,7 @@ pub use cursors::{
     CursorTotals, MAX_CARRIED_BYTES, MAX_CARRIED_COMMITS, MAX_CURSOR_METADATA_BYTES, MAX_CURSORS, MAX_HOLDS,
     REMEMBERED_COMMITS,
 };
-pub use errors::{AppendError, CommandError, CursorError, ReadError, TrimError};
+pub use errors::{AppendError, CommandError, CursorError, ReadError, TrimError, WriterCommandError};
 pub use forgotten::ForgottenBatch;
 pub use isolation::{Awaited, Isolation, LogRange};
 pub use machine::{Due, Work};
@@ -351,7 +351,17 @@ impl LogReplica {
     /// # Errors
     /// Trimming again is harmless, whatever the outcome of the first attempt.
     pub async fn trim(&self, to: Offset, holds: HoldPolicy) -> Result<Trimmed, TrimError> {
-        let Inner { group, commands, .. } = &*self.inner;
+        self.trim_as_writer(None, to, holds).await
+    }
+
+    /// Same as [`trim`](Self::trim), but refused if there is an `epoch`, and it is not the log's writer epoch.
+    pub async fn trim_as_writer(
+        &self,
+        epoch: Option<WriterEpoch>,
+        to: Offset,
+        holds: HoldPolicy,
+    ) -> Result<Trimmed, TrimError> {
+        let group = &self.inner.group;
         let LogConfig { retention_bytes, max_hold_bytes, .. } = self.settings();
         let oversized_before =
             group.view(|log| log.over_before(to, retention_bytes, max_hold_bytes, &*self.kv, self.key()));
@@ -367,7 +377,7 @@ impl LogReplica {
                 trim.deletable = Some(quipu_protocol::v1::CheckpointIds { ids });
             }
         }
-        match group.outcome_of(commands.now(LogCommand::Trim(trim))).await? {
+        match self.run_as_writer(epoch, LogCommand::Trim(trim)).await? {
             Ok(Trimmed { range, ended }) => Ok(Trimmed { range, ended: self.all_by_clock(ended) }),
             Err::<_, Vec<Hold>>(holds) => Err(TrimError::Held(self.all_by_clock(holds))),
         }

@@ -6,7 +6,8 @@
 //! ```
 //!
 //! An acquisition returns the epoch and the log's end in one step. All appends of older writers
-//! lie before that end.
+//! lie before that end. Trims and changes to checkpoints may carry an epoch too, and are then fenced
+//! in the same way.
 //!
 //! An acquisition with a session also gets the log's **lease**: its holder may answer as the leader
 //! while the session lasts. The lease stays after an acquisition without a session, so that the next
@@ -153,6 +154,14 @@ impl Writer {
                 Some(BatchOutcome::Fenced { current: self.epoch, holder: self.holder.clone() })
             }
         }
+    }
+
+    /// Checks that a command under the epoch `claimed` comes from the current writer.
+    pub(crate) fn confirm(&self, claimed: WriterEpoch) -> Result<(), EpochMismatch> {
+        if claimed == self.epoch {
+            return Ok(());
+        }
+        Err(EpochMismatch { current: self.epoch, holder: self.holder.clone() })
     }
 
     pub(crate) fn status(&self) -> WriterStatus {

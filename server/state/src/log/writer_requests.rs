@@ -5,11 +5,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use quipu_formats::stored;
 use quipu_formats::stored::log_command::Command;
-use quipu_protocol::OffsetRange;
+use quipu_protocol::{OffsetRange, WriterEpoch};
 use quipu_raft::group::{BarrierError, ProposeError, Role};
-use quipu_raft::types::{Acquired, EpochMismatch};
+use quipu_raft::types::{Acquired, EpochMismatch, LogReply, Outcome};
 
-use super::{LogMachine, LogReplica, WriterStatus};
+use super::{LogMachine, LogReplica, WriterCommandError, WriterStatus};
 
 impl LogReplica {
     /// Raises the log's writer epoch, and fences writers with older epochs. A repeated request id
@@ -23,6 +23,24 @@ impl LogReplica {
         request: stored::AcquireWriter,
     ) -> Result<Result<Acquired, EpochMismatch>, ProposeError> {
         self.inner.group.outcome_of(self.inner.commands.now(Command::AcquireWriter(request))).await
+    }
+
+    /// Proposes `command`. If there is an `epoch`, the log applies the command only while that is its writer epoch.
+    pub(super) async fn run_as_writer<T: Outcome<LogReply>>(
+        &self,
+        epoch: Option<WriterEpoch>,
+        command: Command,
+    ) -> Result<T, WriterCommandError> {
+        let reply = self.inner.group.propose(self.inner.commands.now_as_writer(epoch, command)).await?;
+        match reply {
+            LogReply::EpochMismatch(EpochMismatch { current, .. }) if epoch > Some(current) => {
+                Err(WriterCommandError::EpochAhead { current })
+            }
+            LogReply::EpochMismatch(EpochMismatch { current, holder }) => {
+                Err(WriterCommandError::Fenced { current, holder })
+            }
+            reply => Ok(T::of(reply)),
+        }
     }
 
     /// Ends the log's lease, if the request with this id has acquired it.

@@ -66,6 +66,10 @@ pub struct LogCommand {
     /// leader's copy of the catalog; 0 if unknown.
     #[prost(int64, tag = "101")]
     pub next_producer: i64,
+    /// If set, the command is refused unless this is the log's writer epoch. Batches have
+    /// their own conditions instead.
+    #[prost(uint64, optional, tag = "23")]
+    pub writer_epoch: ::core::option::Option<u64>,
     #[prost(oneof = "log_command::Command", tags = "2, 3, 4, 5, 6, 52, 53, 54, 60, 61")]
     pub command: ::core::option::Option<log_command::Command>,
 }

@@ -32,7 +32,7 @@ use bytes::Bytes;
 use prost::Message;
 use quipu_formats::{peer, stored};
 use quipu_protocol::batch::{BatchKind, LogChecksum, Producer};
-use quipu_protocol::{CheckpointId, Offset, OffsetRange, ProducerEpoch, ProducerId, Sequence, Timestamp};
+use quipu_protocol::{CheckpointId, Offset, OffsetRange, ProducerEpoch, ProducerId, Sequence, Timestamp, WriterEpoch};
 use quipu_raft::clocks::Stamp;
 use quipu_raft::machine::{CompactionPoint, GroupTime, Machine, MachineError, Purgeable, Row, check_rules};
 use quipu_raft::types::{CommandOutcome, Hold, ImportRefusal, LogReply};
@@ -397,6 +397,11 @@ impl Machine for LogMachine {
         let command = decode(command.clone()).map_err(|error| MachineError::new(COMMAND, error))?;
         check_rules(COMMAND, command.rules)?;
         self.begin_entry(&command);
+        if let Some(claimed) = command.writer_epoch
+            && let Err(mismatch) = self.writer.confirm(WriterEpoch::new(claimed))
+        {
+            return Ok(LogReply::EpochMismatch(mismatch));
+        }
         match command.command {
             Some(Command::Append(append)) => {
                 self.expire_cursors(&append);
