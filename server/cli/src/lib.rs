@@ -189,7 +189,7 @@ impl ClientCommand {
             Command::Group(command) => command.run(&client()?, environment).await,
             Command::Status(arguments) => status::run(&arguments, &client()?, environment).await,
             Command::Doctor(arguments) => arguments.run(connection, environment).await,
-            Command::Apply(arguments) => arguments.run(&client()?).await,
+            Command::Apply(arguments) => arguments.run(&client()?, environment).await,
             Command::Export(arguments) => arguments.run(&client()?).await,
             Command::Replay(arguments) => arguments.run(connection, environment).await,
             Command::User(command) => command.run(&client()?).await,

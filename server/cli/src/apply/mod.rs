@@ -16,11 +16,12 @@ mod plan;
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::Args;
 use quipu_admin::failure::Failure;
 use quipu_output::{self as output, counted};
-use quipu_sdk::{Client, LogName, LogRef};
+use quipu_sdk::{AlterLogError, Client, Environment, LogAlteration, LogName, LogRef};
 use tokio::io::AsyncReadExt as _;
 
 use self::cluster::{Cluster, View};
@@ -33,6 +34,10 @@ use crate::input::Input;
 
 /// Maximum size of one file, in bytes.
 const MAX_FILE_BYTES: u64 = 256 << 20;
+/// Longest wait for a new cluster to create its audit log.
+const AUDIT_LOG_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time between two looks for the audit log.
+const AUDIT_LOG_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Make logs, topics, users and the cluster's settings match one or more files.
 ///
@@ -79,7 +84,7 @@ impl ApplyArguments {
     /// 2. Plan all changes and deletions. A dry run ends here.
     /// 3. Check that the user has allowed each loss.
     /// 4. Execute the plan.
-    pub(crate) async fn run(self, client: &Client) -> Result<(), Failure> {
+    pub(crate) async fn run(self, client: &Client, environment: &Environment) -> Result<(), Failure> {
         // A single deletion with --yes names its log. This one has to name its scope.
         if self.yes && self.scope.is_empty() {
             let message = "--yes needs --scope, such as --scope 'shop.*', or --scope '*' for all names";
@@ -113,7 +118,7 @@ impl ApplyArguments {
 
         let count = counted(steps.len() as u64, "change", "changes");
         for Step { text, operation, .. } in steps {
-            let outcome = execute(operation, self.shorten, client).await;
+            let outcome = execute(operation, self.shorten, client, environment).await;
             outcome.map_err(|failure| failure.context(format!("stopped at \"{text}\"")))?;
             print(&text);
         }
@@ -199,7 +204,12 @@ fn print(line: &str) {
 }
 
 /// Sends the request of one step. `may_shorten` is the flag --shorten.
-async fn execute(operation: Operation, may_shorten: bool, client: &Client) -> Result<(), Failure> {
+async fn execute(
+    operation: Operation,
+    may_shorten: bool,
+    client: &Client,
+    environment: &Environment,
+) -> Result<(), Failure> {
     let access = client.access();
     match operation {
         Operation::CreateLog(name, config) => {
@@ -226,9 +236,7 @@ async fn execute(operation: Operation, may_shorten: bool, client: &Client) -> Re
         Operation::ChangeNodePolicy(policy) => {
             client.placement().change_policy(policy).await?;
         }
-        Operation::AlterAuditLog(change) => {
-            client.alter_log(&LogName::audit(), change).await?;
-        }
+        Operation::AlterAuditLog(change) => alter_audit_log(change, client, environment).await?,
         Operation::CreateUser(name, quotas) => access.create_user(&name, None, quotas).await?,
         Operation::SetQuotas(name, quotas) => {
             access.set_quotas(&name, quotas).await?;
@@ -245,4 +253,23 @@ async fn execute(operation: Operation, may_shorten: bool, client: &Client) -> Re
         Operation::DeleteUser(name) => access.delete_user(&name).await?,
     }
     Ok(())
+}
+
+/// Changes the audit log. A new cluster creates that log for its first record, such as the login of this command. So
+/// it may take a moment until the log exists.
+async fn alter_audit_log(
+    change: LogAlteration,
+    client: &Client,
+    environment: &Environment,
+) -> Result<(), AlterLogError> {
+    let clock = &environment.clock;
+    let deadline = clock.monotonic() + AUDIT_LOG_TIMEOUT;
+    loop {
+        match client.alter_log(&LogName::audit(), change).await {
+            Err(AlterLogError::UnknownLog { .. }) if clock.monotonic() < deadline => {
+                clock.sleep(AUDIT_LOG_INTERVAL).await;
+            }
+            outcome => return outcome.map(drop),
+        }
+    }
 }
