@@ -66,7 +66,7 @@ impl CertsCommand {
             Self::User(arguments) => arguments.run(now),
             Self::Trust(arguments) => arguments.run(),
             Self::Show(arguments) => arguments.run(environment),
-            Self::Revoke(arguments) => arguments.run(&connection.client(environment)?).await,
+            Self::Revoke(arguments) => arguments.run(&connection.client(environment)?, environment).await,
             Self::Revoked(arguments) => arguments.run(&connection.client(environment)?).await,
             Self::Token(arguments) => arguments.run(connection, environment).await,
             Self::Tokens(arguments) => arguments.run(&connection.client(environment)?).await,

@@ -2,16 +2,22 @@
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::Args;
 use quipu_admin::failure::Failure;
 use quipu_output::{self as output, Table};
 use quipu_sdk::system::tls::CERTIFICATE_FILE;
-use quipu_sdk::{Client, KeyId, NodeId, NodeStatus};
+use quipu_sdk::{Client, Environment, KeyId, NodeId, NodeStatus};
 use serde_json::json;
 
 use super::{holder, read_certificate, utc};
 use crate::report;
+
+/// Longest time until a node uses a renewed certificate. It reads its files once a second.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time between two questions for the keys of the nodes.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Revoke the key of a node or a user.
 ///
@@ -19,7 +25,8 @@ use crate::report;
 /// cannot be undone. The holder can get a new certificate, which has a new key.
 ///
 /// To replace a key that is in use, copy tls.crt, renew the certificate, and then revoke the copy.
-/// A key that several nodes are using is refused, and so is the key in use of a certificate for all nodes.
+/// The key of a running node needs --force. A key that several nodes are using is always refused,
+/// and so is the key in use of a certificate for all nodes.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -29,6 +36,10 @@ pub(crate) struct RevokeArguments {
     /// Directory with a tls.crt, a file with a certificate, or a key id from `quipu certs show`.
     #[arg(value_name = "DIR|FILE|KEY_ID")]
     target: PathBuf,
+    /// Revoke the key even if a running node uses it. That stops the node's work until it has a new
+    /// certificate, so ask `quipu node may-stop` first.
+    #[arg(long)]
+    force: bool,
 }
 
 /// List the revoked keys.
@@ -43,10 +54,18 @@ pub(crate) struct RevokedArguments {
 }
 
 impl RevokeArguments {
-    pub(super) async fn run(self, client: &Client) -> Result<(), Failure> {
+    pub(super) async fn run(self, client: &Client, environment: &Environment) -> Result<(), Failure> {
         let (key, holder) = key_of(&self.target)?;
         let of_holder = holder.map(|holder| format!(" of {holder}")).unwrap_or_default();
-        let user = node_that_uses(key, client).await;
+        let user = node_that_keeps(key, client, environment).await;
+        if let Some(node) = user
+            && !self.force
+        {
+            return Err(Failure::Refused(format!(
+                "node {node} is using this key, and would be cut off; nothing was revoked. Give it a new certificate \
+                 with `quipu certs node` first, or pass --force"
+            )));
+        }
         if client.access().revoke_key(key).await? {
             writeln!(std::io::stdout(), "revoked the key {key}{of_holder}")?;
             match user {
@@ -62,6 +81,19 @@ impl RevokeArguments {
             writeln!(std::io::stdout(), "the key {key}{of_holder} was revoked before")?;
         }
         Ok(())
+    }
+}
+
+/// Returns a node that uses `key`, and still does so after the time that a renewal of its certificate takes.
+async fn node_that_keeps(key: KeyId, client: &Client, environment: &Environment) -> Option<NodeId> {
+    let clock = &environment.clock;
+    let deadline = clock.monotonic() + RENEWAL_TIMEOUT;
+    loop {
+        let node = node_that_uses(key, client).await?;
+        if clock.monotonic() >= deadline {
+            return Some(node);
+        }
+        clock.sleep(CHECK_INTERVAL).await;
     }
 }
 

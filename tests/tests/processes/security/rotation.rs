@@ -37,6 +37,16 @@ async fn certificates_are_renewed_and_old_keys_revoked_under_load() {
     story.ends().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn key_of_a_running_node_is_revoked_only_by_force() {
+    let cluster = Secured::start(3).await;
+    let certificates = cluster.path("node-3");
+    cluster.quipu(["certs", "revoke", &certificates]).is_refused().await.complains_of("node 3 is using this key");
+    cluster.quipu(["certs", "revoked"]).succeeds().await.complains_of("no key is revoked");
+
+    cluster.quipu(["certs", "revoke", &certificates, "--force"]).succeeds().await.mentions("is now cut off");
+}
+
 /// New connections read the files at most once a second, and a handshake keeps the key that it began with.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: a slow variant"]
