@@ -214,6 +214,9 @@ async fn grant(change: &Change, client: &Client) -> Result<(), Failure> {
     let user = &change.user;
     let text = change.text();
     let changed = client.access().grant(user, &change.checked_permissions(Effect::Allow)?).await?;
+    if let ResourcePattern::Logs(pattern) = change.pattern() {
+        warn_if_it_misses_its_topic(&pattern, client).await;
+    }
     warn_if_it_names_a_topic(&change.pattern(), &change.actions.0, client).await;
     let message = if changed { format!("granted {text} to {user}") } else { format!("no change: {user} has {text}") };
     Ok(writeln!(io::stdout(), "{message}")?)
@@ -232,7 +235,7 @@ async fn deny(change: &Change, client: &Client) -> Result<(), Failure> {
     Ok(writeln!(io::stdout(), "{message}")?)
 }
 
-/// Warns if `pattern` names the partitions of a topic that is a plain log. Nobody would notice that such a denial misses it.
+/// Warns if `pattern` names the partitions of a topic that is a plain log. Nobody would notice that such a permission misses it.
 async fn warn_if_it_misses_its_topic(pattern: &LogPattern, client: &Client) {
     let Some(Ok(name)) = pattern.as_topic().map(str::parse::<TopicName>) else { return };
     let Ok(described) = client.describe_topic(&name).await else { return };

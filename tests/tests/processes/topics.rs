@@ -140,6 +140,14 @@ async fn errors_name_a_partition_or_the_line_to_continue_from() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn group_without_members_says_that_its_lag_leaves_out_partitions() {
+    let cluster = with_orders(3).await;
+    let seek = ["group", "seek", "billing", "--topic", "orders", "--partition", "1", "--to", "end"];
+    cluster.quipu(seek).succeeds().await;
+    cluster.quipu(["group", "describe", "billing"]).succeeds().await.shows("it leaves out 2 partitions");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn seek_sets_the_offsets_and_the_lag_of_a_consumer_group() {
     let cluster = with_orders(3).await;
     cluster.quipu(["append", "orders/1"]).input("a\nb\nc\n").succeeds().await;

@@ -134,7 +134,7 @@ fn explain(error: BackupError, omits_unknown: bool) -> Failure {
 }
 
 fn print_logs(Plan { logs, .. }: &Plan) -> Result<(), Failure> {
-    let mut table = Table::new(["log", "offsets", " size in backup", " checkpoints", " offsets cut"]);
+    let mut table = Table::new(["log", "offsets", " size to read", " checkpoints", " offsets cut"]);
     for log in logs {
         table.row([&log.name, &log.offsets, &ByteCount(log.bytes), &log.checkpoints, &grouped(log.cut_offsets)]);
     }

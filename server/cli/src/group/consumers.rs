@@ -1,13 +1,36 @@
 //! Output of the consumer groups of Kafka's clients.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write as _};
 
 use quipu_admin::escape::escaped;
 use quipu_output::{self as output, Table, counted};
-use quipu_sdk::{ConsumerGroupDescription, ConsumerGroupState, ConsumerGroupSummary, Offset};
+use quipu_sdk::{Client, ConsumerGroupDescription, ConsumerGroupState, ConsumerGroupSummary, Offset, TopicName};
 use serde_json::{Value, json};
 
-pub(super) fn print(described: &ConsumerGroupDescription) -> io::Result<()> {
+/// Counts the partitions of the group's topics that its lag leaves out.
+///
+/// A partition without a commit is listed only while a member has it, so the topics are asked for their sizes. If that
+/// fails, only the listed partitions of a topic count.
+pub(super) async fn count_partitions_without_lag(described: &ConsumerGroupDescription, client: &Client) -> u64 {
+    let mut listed: BTreeMap<&str, u64> = BTreeMap::new();
+    let mut without_lag = 0;
+    for partition in &described.partitions {
+        *listed.entry(&partition.topic).or_default() += 1;
+        if partition.lag.is_none() {
+            without_lag += 1;
+        }
+    }
+    for (topic, listed_count) in listed {
+        let Ok(name) = topic.parse::<TopicName>() else { continue };
+        let Ok(topic) = client.describe_topic(&name).await else { continue };
+        without_lag += (topic.partitions.len() as u64).saturating_sub(listed_count);
+    }
+    without_lag
+}
+
+/// Prints a group. `uncounted` is the number of partitions that its lag leaves out.
+pub(super) fn print(described: &ConsumerGroupDescription, uncounted: u64) -> io::Result<()> {
     let ConsumerGroupDescription { group, protocol, members, partitions, .. } = described;
     let mut output = output::for_people();
     let id = escaped(&group.group);
@@ -19,7 +42,6 @@ pub(super) fn print(described: &ConsumerGroupDescription) -> io::Result<()> {
         group.generation,
         group.lag
     )?;
-    let uncounted = partitions.iter().filter(|partition| partition.lag.is_none()).count() as u64;
     if uncounted > 0 {
         let uncounted = counted(uncounted, "partition", "partitions");
         writeln!(output, "the lag may be higher: it leaves out {uncounted} without a committed offset or a known end")?;

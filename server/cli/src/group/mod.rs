@@ -116,7 +116,8 @@ async fn describe(arguments: &DescribeArguments, client: &Client) -> Result<(), 
     if arguments.json {
         output::print_json(&consumers::to_json(&group))?;
     } else {
-        consumers::print(&group)?;
+        let uncounted = consumers::count_partitions_without_lag(&group, client).await;
+        consumers::print(&group, uncounted)?;
     }
     Ok(())
 }
