@@ -58,7 +58,7 @@ pub enum WaitingReason {
     LossNotConfirmed,
     /// It was removed, and needs [`Placement::resume`](crate::Placement::resume).
     Removed,
-    /// A majority of the nodes has started empty. They need their former data directories.
+    /// The cluster has no majority that could admit it, because too many nodes are empty or down.
     NoMajority,
 }
 

@@ -18,7 +18,7 @@ pub fn waiting(WaitingNode { id, reason, .. }: &WaitingNode) -> String {
     match reason {
         WaitingReason::Removed => format!("node {id} was removed, but still runs, and asks to join"),
         WaitingReason::NoMajority => {
-            format!("node {id} has started with an empty data directory, like a majority of the nodes")
+            format!("node {id} has started with an empty data directory, and cannot join without a majority")
         }
         _ => format!("node {id} has started with an empty data directory, and waits for a confirmation"),
     }

@@ -55,11 +55,11 @@ async fn doctor_names_the_empty_directories_of_a_majority() {
     let cluster = Cluster::start(3).await;
     cluster.appends("orders", 1).await;
     let empty_nodes = [2, 3].map(|number| cluster.node(number).kill());
-    for node in empty_nodes {
+    // While node 2 starts, node 3 is still down.
+    for (number, node) in (2..).zip(empty_nodes) {
         node.erase_data().start();
+        doctor_finds(&cluster, &format!("[empty-without-majority:{number}]")).await;
     }
-    doctor_finds(&cluster, "[empty-majority:2]").await;
-    doctor_finds(&cluster, "[empty-majority:3]").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

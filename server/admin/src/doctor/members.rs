@@ -52,8 +52,8 @@ fn waiting_node(node @ WaitingNode { id, .. }: &WaitingNode) -> Finding {
             .advice("It serves nothing. Stop its process, or let it return:", format!("quipu node resume {id}"));
     }
     if node.reason == WaitingReason::NoMajority {
-        return Problem.of("empty-majority", id, waiting(node)).advice(
-            "Their disks may only be unmounted. First stop all empty nodes, then mount their disks, and then start them.",
+        return Problem.of("empty-without-majority", id, waiting(node)).advice(
+            "Its disk may only be unmounted. Stop all empty nodes and mount their disks, before you start any node.",
             "quipu status",
         );
     }

@@ -40,15 +40,17 @@ impl LostDisks {
 }
 
 impl Members {
-    /// Records that `from` could not join. Returns a description of the loss that prevents it,
-    /// if that is known.
-    pub(super) fn could_not_join(&self, from: &Introduction) -> Option<String> {
+    /// Returns true if the catalog lists the node `from`, but with another disk.
+    pub(super) fn is_member_with_new_disk(&self, from: &Introduction) -> bool {
         let node = NodeId::new(from.node);
         let disk = Incarnation::new(from.incarnation);
         let has_new_disk = |catalog: &Catalog| catalog.nodes().contains_key(&node) && !catalog.has_disk(node, disk);
-        if self.catalog.view(has_new_disk) != Some(true) {
-            return None;
-        }
+        self.catalog.view(has_new_disk) == Some(true)
+    }
+
+    /// Records that the member `node` could not join with its new disk. Returns a description of the loss that prevents
+    /// it, if that is known.
+    pub(super) fn could_not_join(&self, node: NodeId) -> Option<String> {
         let now = self.context.clock().monotonic();
         let mut lost = self.lost_disks.lock();
         lost.as_of(self.applied_of_catalog()).insert(node);

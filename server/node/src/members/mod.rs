@@ -199,9 +199,12 @@ impl Members {
         }
         self.context.peers().record_start(&from)?;
         let not_now = |error: CatalogError| {
-            let Some(loss) = self.could_not_join(&from) else { return refusal(Reason::NotNow, error.to_string()) };
+            if !self.is_member_with_new_disk(&from) {
+                return refusal(Reason::NotNow, error.to_string());
+            }
             self.note_waiting(&from, Need::Majority);
-            refusal(Reason::NotNow, loss)
+            let why = self.could_not_join(NodeId::new(from.node)).unwrap_or_else(|| error.to_string());
+            refusal(Reason::NotNow, why)
         };
         let reply = self.call_leader(catalog::register(&from), JOIN_TIMEOUT).await.map_err(not_now)?;
         match reply.outcome {
