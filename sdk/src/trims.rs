@@ -32,7 +32,8 @@ impl Client {
     }
 
     /// Same as [`trim`](Self::trim), for the holder of the writer epoch `epoch`. A primary should trim only in this way:
-    /// once it was replaced, the trim fails with [`TrimError::WriterFenced`], however late it arrives.
+    /// once it was replaced, the trim fails with [`TrimError::WriterFenced`], however late it arrives. Name the log
+    /// [by its id](LogRef::new), since a later log of the same name counts its epochs from 1 again.
     pub async fn trim_as_writer(
         &self,
         log: impl Into<LogRef<'_>>,

@@ -36,12 +36,12 @@ def upload(log, offset, state, writer_epoch=None):
     # Store the tree from the bottom up: the data, the lists that name the data, and the root that names the lists.
     data_entries = []
     for data in pieces(state, CHUNK_BYTES):
-        data_entries.append((put_chunk(log, upload_id, data), len(data)))
+        data_entries.append((put_chunk(log, upload_id, writer_epoch, data), len(data)))
     list_entries = []
     for entries in pieces(data_entries, MAX_LIST_ENTRIES):
-        list_hash = put_chunk(log, upload_id, encode_list(LEVEL_LIST, entries))
+        list_hash = put_chunk(log, upload_id, writer_epoch, encode_list(LEVEL_LIST, entries))
         list_entries.append((list_hash, sum(size for _, size in entries)))
-    root = put_chunk(log, upload_id, encode_list(LEVEL_ROOT, list_entries))
+    root = put_chunk(log, upload_id, writer_epoch, encode_list(LEVEL_ROOT, list_entries))
 
     # The answer has no checkpoint while the replicas are still copying chunks.
     request = messages.CommitCheckpointRequest(upload=upload_id, bytes=len(state), root=root, writer_epoch=writer_epoch)
@@ -53,10 +53,10 @@ def upload(log, offset, state, writer_epoch=None):
     raise TimeoutError(f"upload {upload_id} was not committed in time")
 
 
-def put_chunk(log, upload_id, data):
+def put_chunk(log, upload_id, writer_epoch, data):
     """Adds a chunk to an upload, and returns its hash. Sends the data only if the log does not have it yet."""
     digest = blake3(data).digest()
-    request = messages.PutChunksRequest(upload=upload_id, chunks=[messages.Chunk(hash=digest)])
+    request = messages.PutChunksRequest(upload=upload_id, chunks=[messages.Chunk(hash=digest)], writer_epoch=writer_epoch)
     if log.call(CheckpointsStub, "PutChunks", request).missing:
         request.chunks[0].data = data
         log.call(CheckpointsStub, "PutChunks", request)

@@ -81,8 +81,8 @@ impl Checkpoints {
         Self { chunk_size, ..self }
     }
 
-    /// Makes uploads and deletions carry the writer epoch `epoch`. A primary should always do so: once it was replaced,
-    /// they fail with [`CheckpointError::WriterFenced`], even if the upload had begun before. Default: none.
+    /// Makes uploads, aborts and deletions carry the writer epoch `epoch`. A primary should always do so: once it was
+    /// replaced, they fail with [`CheckpointError::WriterFenced`], and its running uploads end. Default: none.
     #[must_use]
     pub fn with_writer_epoch(self, epoch: WriterEpoch) -> Self {
         Self { writer_epoch: Some(epoch.get()), ..self }
@@ -157,7 +157,8 @@ impl Checkpoints {
     /// [`CheckpointError::AlreadyCommitted`] if it has become a checkpoint, which is kept.
     pub async fn abort_upload(&self, id: CheckpointId) -> Result<bool, CheckpointError> {
         let log_id = self.log_id().await?;
-        let request = || v1::AbortUploadRequest { log: self.log.to_string(), log_id, upload: id.get() };
+        let writer_epoch = self.writer_epoch;
+        let request = || v1::AbortUploadRequest { log: self.log.to_string(), log_id, upload: id.get(), writer_epoch };
         let call = |channel| async { CheckpointsClient::new(channel).abort_upload(request()).await };
         let answer = self.cluster.call(self.leader(), call).await;
         Ok(answer.map_err(|error| CheckpointError::of(&self.log, error))?.value.aborted)

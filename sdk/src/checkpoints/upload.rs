@@ -175,8 +175,14 @@ impl CheckpointUpload {
         }
         let Checkpoints { cluster, log, .. } = &self.checkpoints;
         let log_id = self.checkpoints.log_id().await?;
-        let request =
-            || v1::PutChunksRequest { log: log.to_string(), log_id, upload: self.id.get(), chunks: chunks.clone() };
+        let writer_epoch = self.checkpoints.writer_epoch;
+        let request = || v1::PutChunksRequest {
+            log: log.to_string(),
+            log_id,
+            upload: self.id.get(),
+            chunks: chunks.clone(),
+            writer_epoch,
+        };
         let call = |channel| async { CheckpointsClient::new(channel).put_chunks(request()).await };
         let answer = cluster.call(self.checkpoints.leader(), call).await;
         Ok(answer.map_err(|error| CheckpointError::of_harmless(log, error))?.value.missing)

@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use quipu_protocol::v1::checkpoint_refused::Reason;
 use quipu_protocol::v1::error::Kind;
-use quipu_protocol::{CheckpointId, LogName, Offset, OffsetRange, WriterEpoch, v1};
+use quipu_protocol::{CheckpointId, LogName, Offset, OffsetRange, WriterEpoch};
 
 use super::operation::operation_error;
 use super::{CallError, Divergence, ReadError};
 
 operation_error! {
     /// Error of an operation on a checkpoint. After an unknown outcome, list the checkpoints.
-    CheckpointError on a log {
+    CheckpointError on a log, with WriterFenced {
         /// The log does not have the records from the checkpoint's offset on.
         #[error("the offset of a checkpoint must be from {start} to {end}, which are the log's start and end")]
         OutOfRange {
@@ -45,14 +45,6 @@ operation_error! {
         OtherUpload {
             /// Id of that upload.
             id: CheckpointId,
-        },
-        /// Another writer has acquired the log's writer epoch. Stop acting as the primary.
-        #[error("the writer is fenced: {holder:?} holds epoch {current}")]
-        WriterFenced {
-            /// The writer epoch now.
-            current: WriterEpoch,
-            /// Name of its holder.
-            holder: String,
         },
         /// The call's writer epoch was never acquired for this log.
         #[error("that writer epoch was never acquired: the log's is {current}")]
@@ -112,9 +104,6 @@ impl CheckpointError {
                 (Reason::OtherUpload, id) => Some(Self::OtherUpload { id }),
                 (Reason::NotNeeded | Reason::Unspecified, _) => None,
             },
-            Kind::Fenced(v1::Fenced { current_epoch, holder }) => {
-                Some(Self::WriterFenced { current: WriterEpoch::new(*current_epoch), holder: holder.clone() })
-            }
             Kind::EpochAhead(ahead) => Some(Self::EpochAhead { current: WriterEpoch::new(ahead.current_epoch) }),
             _ => None,
         }

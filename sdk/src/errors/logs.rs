@@ -102,7 +102,7 @@ impl DeleteLogError {
 
 operation_error! {
     /// Error of trimming a log.
-    TrimError on a log {
+    TrimError on a log, with WriterFenced {
         /// The trim would delete records that cursors hold.
         #[error("trim would delete held records: {}", list_holds(.holds, *.more))]
         RecordsHeld {
@@ -110,14 +110,6 @@ operation_error! {
             holds: Vec<Hold>,
             /// Number of holds that are left out.
             more: u64,
-        },
-        /// Another writer has acquired the log's writer epoch. Stop acting as the primary.
-        #[error("the writer is fenced: {holder:?} holds epoch {current}")]
-        WriterFenced {
-            /// The writer epoch now.
-            current: WriterEpoch,
-            /// Name of its holder.
-            holder: String,
         },
         /// The call's writer epoch was never acquired for this log.
         #[error("that writer epoch was never acquired: the log's is {current}")]
@@ -133,9 +125,6 @@ impl TrimError {
         match kind {
             Kind::RecordsHeld(v1::RecordsHeld { holds, more }) => {
                 Some(Self::RecordsHeld { holds: holds.iter().cloned().map(FromMessage::of).collect(), more: *more })
-            }
-            Kind::Fenced(v1::Fenced { current_epoch, holder }) => {
-                Some(Self::WriterFenced { current: WriterEpoch::new(*current_epoch), holder: holder.clone() })
             }
             Kind::EpochAhead(ahead) => Some(Self::EpochAhead { current: WriterEpoch::new(ahead.current_epoch) }),
             _ => None,

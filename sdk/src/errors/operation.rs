@@ -3,15 +3,16 @@
 /// Declares the error of an operation that may change something: its own variants, and `Request`
 /// for failures that any request can have.
 ///
-/// `NAME on a log` is for an operation on an existing log, and adds `UnknownLog`.
+/// `NAME on a log` is for an operation on an existing log, and adds `UnknownLog`. `NAME on a log, with
+/// WriterFenced` is for one that can carry a writer epoch, and adds that variant too.
 ///
 /// The type also needs a function `refused`, which converts a refusal to one of the type's own
 /// variants; `None` if there is no variant for it.
 macro_rules! operation_error {
-    ($(#[$about:meta])* $name:ident on a log { $($own:tt)* }) => {
+    ($(#[$about:meta])* $name:ident on a log $(, with $fenced:ident)? { $($own:tt)* }) => {
         operation_error! {
             $(#[$about])*
-            $name, UnknownLog {
+            $name, UnknownLog $(; $fenced)? {
                 /// The log does not exist, or was deleted and replaced by another one of the same
                 /// name.
                 #[error("there is no log {log}")]
@@ -22,6 +23,19 @@ macro_rules! operation_error {
                     /// log that was deleted.
                     maybe_done: bool,
                 },
+                $(
+                    /// Another writer has acquired the log's writer epoch. Stop acting as the primary.
+                    #[error("the writer is fenced: {holder:?} holds epoch {current}")]
+                    $fenced {
+                        /// The writer epoch now.
+                        current: $crate::WriterEpoch,
+                        /// Name of its holder.
+                        holder: String,
+                        /// True if an earlier attempt of the same call may have been executed, before
+                        /// the writer was fenced.
+                        maybe_done: bool,
+                    },
+                )?
                 $($own)*
             }
         }
@@ -35,7 +49,7 @@ macro_rules! operation_error {
             }
         }
     };
-    ($(#[$about:meta])* $name:ident $(, $unknown_log:ident)? { $($own:tt)* }) => {
+    ($(#[$about:meta])* $name:ident $(, $unknown_log:ident)? $(; $fenced:ident)? { $($own:tt)* }) => {
         $(#[$about])*
         #[derive(Clone, Debug, thiserror::Error)]
         #[non_exhaustive]
@@ -57,6 +71,7 @@ macro_rules! operation_error {
                 match self {
                     Self::Request(error) => error.has_no_side_effects(),
                     $(Self::$unknown_log { maybe_done: true, .. } => false,)?
+                    $(Self::$fenced { maybe_done: true, .. } => false,)?
                     _ => true,
                 }
             }
@@ -68,6 +83,10 @@ macro_rules! operation_error {
                 {
                     $(if let quipu_protocol::v1::error::Kind::UnknownLog(_) = kind {
                         return Self::$unknown_log { log: log.clone(), maybe_done: *maybe_done };
+                    })?
+                    $(if let quipu_protocol::v1::error::Kind::Fenced(fenced) = kind {
+                        let current = $crate::WriterEpoch::new(fenced.current_epoch);
+                        return Self::$fenced { current, holder: fenced.holder.clone(), maybe_done: *maybe_done };
                     })?
                     // A refusal says nothing about an earlier attempt, which may have been carried out.
                     if !maybe_done && let Some(refused) = Self::refused(log, kind) {

@@ -187,10 +187,14 @@ async fn replaced_writer_cannot_trim_or_change_checkpoints() {
     client.trim_as_writer(&log(), Offset::new(1), old_epoch).await.expect("is the writer");
     let mut running_upload = old_checkpoints.upload(Offset::new(4)).await.expect("is the writer");
     running_upload.write(b"abcd").await.expect("is stored");
+    let standbys_upload = client.checkpoints(&log()).upload(Offset::new(4)).await.expect("needs no epoch");
 
     let new_epoch = client.acquire_writer(&log(), "db-2").await.expect("acquired").epoch;
 
+    let was_running = client.checkpoints(&log()).abort_upload(running_upload.id()).await.expect("needs no epoch");
+    assert!(!was_running, "the upload of the fenced writer would stop the trims of its successor");
     let refusals = [
+        old_checkpoints.abort_upload(standbys_upload.id()).await.expect_err("is fenced"),
         running_upload.finish().await.expect_err("its commit is late"),
         old_checkpoints.upload(Offset::new(4)).await.expect_err("is fenced"),
         old_checkpoints.delete(kept.id).await.expect_err("is fenced"),
@@ -211,4 +215,5 @@ async fn replaced_writer_cannot_trim_or_change_checkpoints() {
     assert_eq!(client.checkpoints(&log()).list().await.expect("listed"), [kept]);
     assert_eq!(client.describe_writer(&log()).await.expect("described").range, range(1, 4));
     assert_eq!(client.trim_as_writer(&log(), Offset::new(2), new_epoch).await.expect("is the writer"), range(2, 4));
+    standbys_upload.finish().await.expect("has no epoch, and so outlasts the writer");
 }

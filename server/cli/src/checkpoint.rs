@@ -124,6 +124,9 @@ pub(crate) struct AbortArguments {
     log: String,
     /// Id of the upload, as quipu log describe shows it.
     id: u64,
+    /// Fail unless this is the log's writer epoch, so that a primary that was replaced changes nothing.
+    #[arg(long, value_name = "E", value_parser = clap::value_parser!(u64).range(1..))]
+    epoch: Option<u64>,
 }
 
 impl CheckpointCommand {
@@ -271,7 +274,7 @@ async fn delete(arguments: &DeleteArguments, client: &Client) -> Result<(), Fail
 async fn abort(arguments: &AbortArguments, client: &Client) -> Result<(), Failure> {
     let log = arguments.log.parse::<LogArgument>()?;
     let id = CheckpointId::new(arguments.id);
-    let outcome = match client.checkpoints(&log).abort_upload(id).await {
+    let outcome = match checkpoints_of(client, &log, arguments.epoch).abort_upload(id).await {
         Ok(true) => "aborted",
         Ok(false) => "there is no",
         Err(error @ CheckpointError::AlreadyCommitted { .. }) => {

@@ -13,9 +13,9 @@ use crate::log_argument::{self, LogArgument};
 
 /// Fence old writers: acquire a log's writer epoch, or show or watch its holder.
 ///
-/// The writer epoch is a number that rises with each acquisition. The log rejects appends under an
-/// older epoch, so that a former primary cannot write any more. Kafka fences transactional
-/// producers in a similar way.
+/// The writer epoch is a number that rises with each acquisition. The log rejects appends, trims and
+/// changes to checkpoints under an older epoch, so that a former primary cannot write any more.
+/// Kafka fences transactional producers in a similar way.
 #[derive(Debug, Subcommand)]
 pub(crate) enum WriterCommand {
     Acquire(AcquireArguments),
@@ -25,8 +25,11 @@ pub(crate) enum WriterCommand {
 
 /// Acquire a new writer epoch of a log, and fence all former holders.
 ///
-/// Prints the new epoch and the log's end at that moment. Appends under older epochs are rejected
-/// from then on. To append under the new epoch, pass it to quipu append --epoch.
+/// Prints the new epoch and the log's end at that moment. Calls under older epochs are rejected
+/// from then on. Pass the new epoch as --epoch to quipu append, log trim and checkpoint.
+///
+/// A later log of the same name counts its epochs from 1 again. So a script should name the log as
+/// NAME@ID, with the `log_id` that --json prints.
 ///
 /// This also deposes a primary that the SDK has elected in a campaign. Its appends are rejected at
 /// once, but it may answer reads for up to one session timeout. A candidate can then take the epoch
@@ -36,7 +39,7 @@ pub(crate) enum WriterCommand {
 Examples:
   quipu writer acquire accounts --holder db-2
   quipu writer acquire accounts --holder db-2 --if-epoch 3
-  quipu writer acquire accounts --holder db-2 --json      {\"epoch\":4,\"end\":1207}")]
+  quipu writer acquire accounts --holder db-2 --json      {\"epoch\":4,\"end\":1207,\"log_id\":7}")]
 pub(crate) struct AcquireArguments {
     #[arg(help = log_argument::HELP)]
     name: String,
@@ -119,7 +122,7 @@ async fn acquire(arguments: AcquireArguments, client: &Client) -> Result<(), Fai
     let epoch = acquired.epoch.get();
     let end = acquired.end.get();
     if arguments.json {
-        output::print_json(&json!({ "epoch": epoch, "end": end }))?;
+        output::print_json(&json!({ "epoch": epoch, "end": end, "log_id": acquired.log.get() }))?;
         return Ok(());
     }
     writeln!(std::io::stdout(), "{} holds writer epoch {epoch} of {log}, from offset {end} on", arguments.holder)?;

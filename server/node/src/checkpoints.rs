@@ -85,12 +85,13 @@ impl Checkpoints {
     pub async fn put_chunks(
         &self,
         log: &LogReplica,
+        epoch: Option<WriterEpoch>,
         upload: CheckpointId,
         chunks: Vec<(Digest, Option<Bytes>)>,
     ) -> Result<Vec<u32>, CheckpointError> {
-        renew(log, upload).await?;
+        renew(log, epoch, upload).await?;
         let stored = self.replication.store_on_majority(log, upload.into(), chunks, Room::Spare).await;
-        handle_chunk_error(log, upload, stored).await
+        handle_chunk_error(log, epoch, upload, stored).await
     }
 
     /// Turns `upload` into a checkpoint with this `root` and a size of `bytes`. Returns `None` while replicas are still
@@ -107,7 +108,7 @@ impl Checkpoints {
     ) -> Result<Option<Checkpoint>, CheckpointError> {
         // Without a majority, the caller gets an error instead of waiting for chunks.
         log.linearizable_range().await?;
-        if let Err(error) = renew(log, upload).await {
+        if let Err(error) = renew(log, epoch, upload).await {
             // An earlier attempt may have committed it.
             return match log.local_checkpoints().get(upload) {
                 Some(checkpoint) if checkpoint.root == root && checkpoint.bytes == bytes => Ok(Some(checkpoint)),
@@ -118,7 +119,7 @@ impl Checkpoints {
         let before = log.group().status();
         let whole = Chunks::Whole(Whole { pin: upload.get(), root: root.to_bytes(), bytes });
         let secured = self.replication.secure_on_majority(log, &before.membership, whole).await;
-        let is_secured = handle_chunk_error(log, upload, secured).await?;
+        let is_secured = handle_chunk_error(log, epoch, upload, secured).await?;
         // The leader of another term may have changed the voters.
         if !is_secured || log.group().status().term != before.term {
             point!("checkpoint-commit-postponed");
@@ -132,8 +133,13 @@ impl Checkpoints {
     ///
     /// # Errors
     /// If it has become a checkpoint. The call may be repeated, whatever the outcome of the first attempt.
-    pub async fn abort_upload(&self, log: &LogReplica, upload: CheckpointId) -> Result<bool, CheckpointError> {
-        Ok(log.run_checkpoint(Action::Abort(upload.get())).await??)
+    pub async fn abort_upload(
+        &self,
+        log: &LogReplica,
+        epoch: Option<WriterEpoch>,
+        upload: CheckpointId,
+    ) -> Result<bool, CheckpointError> {
+        Ok(log.run_checkpoint_as_writer(epoch, Action::Abort(upload.get())).await??)
     }
 
     /// Deletes a checkpoint. Returns true if it existed.
@@ -202,6 +208,7 @@ fn commit_command(config: &LogConfig, upload: CheckpointId, root: Digest, bytes:
 /// reports that end instead. If a disk has no space, aborts the upload.
 async fn handle_chunk_error<T>(
     log: &LogReplica,
+    epoch: Option<WriterEpoch>,
     upload: CheckpointId,
     outcome: Result<T, ChunkError>,
 ) -> Result<T, CheckpointError> {
@@ -209,7 +216,7 @@ async fn handle_chunk_error<T>(
         // A chunk may be missing because its upload has ended. `renew` then fails with the more helpful error.
         Err(ChunkError::Missing(_)) => {
             log.linearizable_range().await?;
-            renew(log, upload).await?;
+            renew(log, epoch, upload).await?;
         }
         // The end of the upload frees the space of its chunks.
         Err(ChunkError::NoSpace(_)) => {
@@ -237,12 +244,16 @@ async fn end_futile_uploads(log: &LogReplica) {
 
 /// Fails if `upload` has ended. Proposes a renewal unless this replica leads and the upload was renewed recently. On a
 /// follower, that proposal fails with the leader's name.
-async fn renew(log: &LogReplica, upload: CheckpointId) -> Result<(), CheckpointError> {
+async fn renew(log: &LogReplica, epoch: Option<WriterEpoch>, upload: CheckpointId) -> Result<(), CheckpointError> {
     if log.has_upload_ended(upload) {
+        // A writer that was replaced has to stop, and not to begin another upload.
+        if let Some(epoch) = epoch {
+            log.check_not_fenced(epoch)?;
+        }
         return Err(CheckpointRefusal::Gone.into());
     }
     if log.group().status().role != Role::Leader || !log.is_upload_fresh(upload) {
-        log.run_checkpoint::<CheckpointId>(Action::Renew(upload.get())).await??;
+        log.run_checkpoint_as_writer::<CheckpointId>(epoch, Action::Renew(upload.get())).await??;
     }
     Ok(())
 }

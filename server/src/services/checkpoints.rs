@@ -55,7 +55,8 @@ pub(super) async fn put_chunks(
     }
     let upload = CheckpointId::new(request.upload);
     let log = Log::open_for_restore(permit, request.log_id).await?;
-    let answer = permit.node().checkpoints().put_chunks(log.replica()?, upload, chunks).await;
+    let epoch = request.writer_epoch.map(WriterEpoch::new);
+    let answer = permit.node().checkpoints().put_chunks(log.replica()?, epoch, upload, chunks).await;
     let missing = answer.map_err(|error| refused(Some(&log), upload, error))?;
     Ok(v1::PutChunksResponse { missing })
 }
@@ -80,7 +81,8 @@ pub(super) async fn abort_upload(
 ) -> Result<v1::AbortUploadResponse, v1::Error> {
     let upload = CheckpointId::new(request.upload);
     let log = Log::open_for_restore(permit, request.log_id).await?;
-    let answer = permit.node().checkpoints().abort_upload(log.replica()?, upload).await;
+    let epoch = request.writer_epoch.map(WriterEpoch::new);
+    let answer = permit.node().checkpoints().abort_upload(log.replica()?, epoch, upload).await;
     let aborted = answer.map_err(|error| refused(Some(&log), upload, error))?;
     Ok(v1::AbortUploadResponse { aborted })
 }

@@ -32,7 +32,7 @@ fn list(level: Level, named: &v1::Chunk, bytes: u64) -> v1::Chunk {
 }
 
 async fn put(node: &Node, upload: u64, chunks: Vec<v1::Chunk>) -> Result<Vec<u32>, Status> {
-    let request = v1::PutChunksRequest { log: LOG.to_owned(), log_id: 0, upload, chunks };
+    let request = v1::PutChunksRequest { log: LOG.to_owned(), log_id: 0, upload, chunks, writer_epoch: None };
     Ok(within(CheckpointsClient::new(node.channel()).put_chunks(request)).await?.into_inner().missing)
 }
 

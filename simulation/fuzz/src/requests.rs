@@ -565,7 +565,7 @@ fn checkpoint_seeds() -> [Vec<u8>; 9] {
     let log_id = 0;
     [
         v1::BeginUploadRequest { log: log(), log_id, offset: 3, request_id: 9, ..Default::default() }.encode_to_vec(),
-        v1::PutChunksRequest { log: log(), log_id, upload: 1, chunks }.encode_to_vec(),
+        v1::PutChunksRequest { log: log(), log_id, upload: 1, chunks, writer_epoch: None }.encode_to_vec(),
         v1::CommitCheckpointRequest { log: log(), log_id, upload: 1, bytes: 5, root: hash.clone(), writer_epoch: None }
             .encode_to_vec(),
         v1::ListCheckpointsRequest { log: log(), log_id, is_local: false }.encode_to_vec(),
@@ -573,6 +573,6 @@ fn checkpoint_seeds() -> [Vec<u8>; 9] {
         v1::DeleteCheckpointRequest { log: log(), log_id, id: 1, writer_epoch: Some(1) }.encode_to_vec(),
         v1::CountBytesRequest { log: log(), log_id, from: 3, to: 4 }.encode_to_vec(),
         Vec::new(),
-        v1::AbortUploadRequest { log: log(), log_id, upload: 1 }.encode_to_vec(),
+        v1::AbortUploadRequest { log: log(), log_id, upload: 1, writer_epoch: None }.encode_to_vec(),
     ]
 }

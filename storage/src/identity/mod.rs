@@ -28,7 +28,7 @@ use twox_hash::XxHash3_64;
 use crate::disk::{ALIGNMENT, Disk, read_whole_file, write_whole_file};
 
 /// The version of the formats that this build writes and reads, in data directories and between nodes.
-pub const FORMAT_VERSION: u32 = 17;
+pub const FORMAT_VERSION: u32 = 18;
 
 /// The file's path in the data directory.
 pub const IDENTITY_FILE: &str = "IDENTITY";

@@ -31,11 +31,11 @@ async fn only_the_newest_writer_epoch_can_append() {
     let show = async || cluster.quipu(["writer", "show", "accounts"]).succeeds().await;
     show().await.prints("accounts has no writer epoch yet, and has offsets 0..0\n");
     let acquire = |holder| cluster.quipu(["writer", "acquire", "accounts", "--holder", holder, "--json"]).succeeds();
-    acquire("db-1").await.prints("{\"epoch\":1,\"end\":0}\n");
+    acquire("db-1").await.prints(acquisition(1, 0));
 
     let append = |epoch| cluster.quipu(["append", "accounts", "--epoch", epoch]);
     append("1").input("a\nb\n").succeeds().await.prints("appended 2 records at 0..2\n");
-    acquire("db-2").await.prints("{\"epoch\":2,\"end\":2}\n");
+    acquire("db-2").await.prints(acquisition(2, 2));
     let fenced = append("1").input("c\n").is_refused().await;
     fenced.complains_of("the writer is fenced: \"db-2\" holds epoch 2");
     let ahead = append("3").input("c\n").is_refused().await;
@@ -99,14 +99,14 @@ async fn repeated_acquisition_returns_its_first_answer() {
     let acquire =
         |holder, id| cluster.quipu(["writer", "acquire", "accounts", "--holder", holder, "--request-id", id, "--json"]);
     let (first, second) = ("0123456789abcdef0123456789abcdef", "ffffffffffffffffffffffffffffffff");
-    acquire("db-1", first).succeeds().await.prints("{\"epoch\":1,\"end\":0}\n");
+    acquire("db-1", first).succeeds().await.prints(acquisition(1, 0));
     cluster.quipu(["append", "accounts"]).input("a\n").succeeds().await;
-    acquire("db-1", first).succeeds().await.prints("{\"epoch\":1,\"end\":0}\n");
-    acquire("db-2", second).succeeds().await.prints("{\"epoch\":2,\"end\":1}\n");
+    acquire("db-1", first).succeeds().await.prints(acquisition(1, 0));
+    acquire("db-2", second).succeeds().await.prints(acquisition(2, 1));
     // The epochs are on the disk of every node.
     cluster.kill_all();
     cluster.start_all().await;
-    acquire("db-1", first).succeeds().await.prints("{\"epoch\":1,\"end\":0}\n");
+    acquire("db-1", first).succeeds().await.prints(acquisition(1, 0));
     cluster.quipu(["append", "accounts", "--epoch", "2"]).input("b\n").succeeds().await;
 
     acquire("db-3", "0123").run().await.exits_with(2).complains_of("32 hexadecimal digits");
@@ -126,9 +126,9 @@ async fn conditional_acquisition_needs_the_present_epoch() {
         cluster.quipu(["writer", "acquire", "accounts", "--holder", holder, "--if-epoch", epoch, "--json"])
     };
     acquire("db-1", "1").is_refused().await.complains_of("the writer epoch of accounts is 0, and not 1");
-    acquire("db-1", "0").succeeds().await.prints("{\"epoch\":1,\"end\":0}\n");
+    acquire("db-1", "0").succeeds().await.prints(acquisition(1, 0));
     acquire("db-2", "0").is_refused().await.complains_of("is 1 (held by \"db-1\"), and not 0");
-    acquire("db-2", "1").succeeds().await.prints("{\"epoch\":2,\"end\":0}\n");
+    acquire("db-2", "1").succeeds().await.prints(acquisition(2, 0));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -392,4 +392,9 @@ fn print_results(all: &[&Results], kills: usize) {
         );
     }
     eprintln!("{kills} leaders were killed");
+}
+
+/// The output of `quipu writer acquire --json` for the first log of a cluster.
+fn acquisition(epoch: u64, end: u64) -> String {
+    format!("{{\"epoch\":{epoch},\"end\":{end},\"log_id\":1}}\n")
 }

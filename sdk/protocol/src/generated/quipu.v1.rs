@@ -2493,7 +2493,7 @@ pub struct BeginUploadRequest {
     /// offset, or an upload that was renewed in the last 2 minutes. Other uploads are ended.
     #[prost(uint64, optional, tag = "5")]
     pub unless_checkpoint_from: ::core::option::Option<u64>,
-    /// See TrimRequest.
+    /// See TrimRequest. An upload with an epoch ends as soon as a newer one is acquired.
     #[prost(uint64, optional, tag = "6")]
     pub writer_epoch: ::core::option::Option<u64>,
 }
@@ -2515,6 +2515,9 @@ pub struct PutChunksRequest {
     /// At most 256.
     #[prost(message, repeated, tag = "4")]
     pub chunks: ::prost::alloc::vec::Vec<Chunk>,
+    /// The epoch with which the upload has begun. If a newer one has ended the upload, the error is Fenced.
+    #[prost(uint64, optional, tag = "5")]
+    pub writer_epoch: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Chunk {
@@ -2563,6 +2566,9 @@ pub struct AbortUploadRequest {
     pub log_id: u64,
     #[prost(uint64, tag = "3")]
     pub upload: u64,
+    /// See TrimRequest.
+    #[prost(uint64, optional, tag = "4")]
+    pub writer_epoch: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AbortUploadResponse {
@@ -4475,7 +4481,7 @@ pub mod waiting_node {
         Confirmation = 1,
         /// The node was removed. Placement.ChangeNode with the phase ACTIVE lets it return.
         Resumption = 2,
-        /// A majority of the nodes has started empty, so that the cluster cannot admit any of them.
+        /// The cluster has no majority that could admit the node: too many nodes are empty or down.
         Majority = 3,
     }
     impl Need {

@@ -6,7 +6,7 @@ use clap::Args;
 use quipu_admin::failure::Failure;
 use quipu_admin::utc;
 use quipu_output::{self as output, counted};
-use quipu_sdk::{ByteCount, Checkpoint, Client, Hold, Offset, TrimError, Trimmed, WriterEpoch};
+use quipu_sdk::{ByteCount, Checkpoint, Client, Hold, Offset, OffsetRange, TrimError, Trimmed, WriterEpoch};
 
 use super::delete::ask;
 use crate::log_argument::{self, LogArgument};
@@ -53,7 +53,7 @@ pub(super) async fn run(arguments: TrimArguments, client: &Client) -> Result<(),
         };
         (trimmed.range, trimmed.ended_holds)
     } else if let Some(epoch) = arguments.epoch {
-        (client.trim_as_writer(&log, to, WriterEpoch::new(epoch)).await?, Vec::new())
+        (trim_as_writer(&log, to, WriterEpoch::new(epoch), client).await?, Vec::new())
     } else {
         (client.trim(&log, to).await?, Vec::new())
     };
@@ -78,6 +78,21 @@ pub(super) async fn run(arguments: TrimArguments, client: &Client) -> Result<(),
     let records = counted(range.count(), "record", "records");
     writeln!(std::io::stdout(), "{} has {range} ({records})", arguments.name)?;
     Ok(())
+}
+
+/// Trims under the writer `epoch`. Such a trim cannot be forced, so its refusal does not suggest that.
+async fn trim_as_writer(
+    log: &LogArgument,
+    to: Offset,
+    epoch: WriterEpoch,
+    client: &Client,
+) -> Result<OffsetRange, Failure> {
+    match client.trim_as_writer(log, to, epoch).await {
+        Err(error @ TrimError::RecordsHeld { .. }) => {
+            Err(Failure::Refused(format!("{error}. Trim to a lower offset, or end these holds")))
+        }
+        outcome => Ok(outcome?),
+    }
 }
 
 /// Forces a trim, after the user has confirmed the checkpoints that it deletes. Fails if it would also delete a

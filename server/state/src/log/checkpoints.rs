@@ -4,6 +4,7 @@
 //!   begin ─▶ upload ─┬▶ commit ─▶ checkpoint ─┬▶ deleted
 //!             ▲  │   ├▶ aborted               ├▶ beyond keep_checkpoints
 //!       renew └──┘   ├▶ expired, or displaced └▶ a forced trim passes it
+//!                    ├▶ its writer is fenced
 //!                    └▶ a forced trim passes it
 //! ```
 //!
@@ -49,6 +50,8 @@ struct Upload {
     request_id: u64,
     /// Log time at which the upload expires unless it is renewed.
     until: Timestamp,
+    /// True if it has begun under the log's writer epoch.
+    is_of_writer: bool,
 }
 
 impl LogCheckpoints {
@@ -94,6 +97,12 @@ impl LogCheckpoints {
         self.uploads.clear();
     }
 
+    /// Ends the uploads of a writer that has just been fenced. It can neither commit nor abort them, and they would stop
+    /// the trims of its successor.
+    pub(super) fn end_uploads_of_writer(&mut self) {
+        self.uploads.retain(|upload| !upload.is_of_writer);
+    }
+
     /// Removes the checkpoints and uploads whose offsets are before the log's new `start`.
     pub(super) fn trim(&mut self, start: Offset) {
         self.kept.retain(|checkpoint| checkpoint.offset >= start);
@@ -116,20 +125,22 @@ impl LogCheckpoints {
         true
     }
 
-    /// Executes a command. A new upload has to begin in `range`, or at its end.
+    /// Executes a command. A new upload has to begin in `range`, or at its end. `is_of_writer` is true if the command
+    /// carries the log's writer epoch.
     ///
     /// # Errors
     /// If the command is malformed, which no leader of this version proposes. A refusal is the inner error.
     pub(super) fn run(
         &mut self,
         action: &Action,
+        is_of_writer: bool,
         range: OffsetRange,
         time: GroupTime,
         pins: &mut PinSequence,
     ) -> Result<Result<CheckpointAnswer, CheckpointRefusal>, MachineError> {
         let until = Timestamp::new(time.now().get().saturating_add(UPLOAD_MS));
         Ok(match action {
-            Action::Begin(begin) => self.begin(*begin, range, until, pins).map(CheckpointAnswer::Running),
+            Action::Begin(begin) => self.begin(*begin, is_of_writer, range, until, pins).map(CheckpointAnswer::Running),
             Action::Renew(id) => self.renew(CheckpointId::new(*id), until).map(CheckpointAnswer::Running),
             Action::Commit(commit) => {
                 let root = Digest::try_from(&commit.root[..]);
@@ -145,6 +156,7 @@ impl LogCheckpoints {
     fn begin(
         &mut self,
         stored::BeginUpload { offset, request_id, unless_checkpoint_from }: stored::BeginUpload,
+        is_of_writer: bool,
         range: OffsetRange,
         until: Timestamp,
         pins: &mut PinSequence,
@@ -167,7 +179,7 @@ impl LogCheckpoints {
             self.uploads.retain(|upload| Some(upload.id) != idlest);
         }
         let id = CheckpointId::new(pins.issue().get());
-        self.uploads.push(Upload { id, offset, request_id, until });
+        self.uploads.push(Upload { id, offset, request_id, until, is_of_writer });
         Ok(id)
     }
 
@@ -246,6 +258,7 @@ impl LogCheckpoints {
             offset: upload.offset.get(),
             request_id: upload.request_id,
             until: upload.until.get(),
+            is_of_writer: upload.is_of_writer,
         };
         Some(stored::Checkpoints {
             kept: self.kept.iter().copied().map(v1::Checkpoint::of).collect(),
@@ -283,6 +296,7 @@ impl LogCheckpoints {
             offset: Offset::new(upload.offset),
             request_id: upload.request_id,
             until: Timestamp::new(upload.until),
+            is_of_writer: upload.is_of_writer,
         };
         Ok(Self {
             kept: kept.map_err(|error| refuse(error.to_string()))?,

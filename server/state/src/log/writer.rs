@@ -147,6 +147,10 @@ impl Writer {
         match claimed {
             None if exclusive => Some(BatchOutcome::WriterRequired),
             None => None,
+            // Nobody acquires the epoch 0, which a log has before its first writer.
+            Some(claimed) if exclusive && claimed.get() == 0 && claimed == self.epoch => {
+                Some(BatchOutcome::WriterRequired)
+            }
             Some(claimed) if claimed == self.epoch => None,
             Some(claimed) if claimed > self.epoch => Some(BatchOutcome::EpochAhead { current: self.epoch }),
             Some(_) => {

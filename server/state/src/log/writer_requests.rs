@@ -43,6 +43,16 @@ impl LogReplica {
         }
     }
 
+    /// Fails if this replica has applied a newer writer epoch than `epoch`. A success proves nothing, since the replica
+    /// may be behind.
+    pub fn check_not_fenced(&self, epoch: WriterEpoch) -> Result<(), WriterCommandError> {
+        let WriterStatus { epoch: current, holder, .. } = self.inner.group.view(LogMachine::writer);
+        if current > epoch {
+            return Err(WriterCommandError::Fenced { current, holder });
+        }
+        Ok(())
+    }
+
     /// Ends the log's lease, if the request with this id has acquired it.
     ///
     /// # Errors

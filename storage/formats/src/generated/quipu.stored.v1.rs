@@ -224,6 +224,9 @@ pub struct Upload {
     /// Log time at which it ends, ms.
     #[prost(int64, tag = "4")]
     pub until: i64,
+    /// True if it has begun under the log's writer epoch. The next epoch ends it.
+    #[prost(bool, tag = "5")]
+    pub is_of_writer: bool,
 }
 /// Hold of a cursor, in a log's state.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -12,6 +12,7 @@ impl LogMachine {
     pub(super) fn run_checkpoint_command(
         &mut self,
         command: stored::CheckpointCommand,
+        is_of_writer: bool,
     ) -> Result<LogReply, MachineError> {
         let action = command.action.ok_or_else(|| unknown("a command to a checkpoint"))?;
         // A recovered log skips the ids of its original only at its first upload, not at the recovery. Nodes look for
@@ -21,7 +22,8 @@ impl LogMachine {
         }
         // Two equal restores may run at once. The second copy of a checkpoint must not displace an older one.
         let is_second_copy = self.restored_by != 0 && self.checkpoints.remove_first_copy(&action);
-        let answer = self.checkpoints.run(&action, self.range_without_gaps(), self.time, &mut self.pins)?;
+        let range = self.range_without_gaps();
+        let answer = self.checkpoints.run(&action, is_of_writer, range, self.time, &mut self.pins)?;
         let asks_for_trim = matches!(&action, Action::Commit(commit) if commit.trim);
         if asks_for_trim && answer.is_ok() && !is_second_copy {
             self.trim_to_oldest_checkpoint();

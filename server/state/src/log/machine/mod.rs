@@ -402,6 +402,7 @@ impl Machine for LogMachine {
         {
             return Ok(LogReply::EpochMismatch(mismatch));
         }
+        let is_of_writer = command.writer_epoch.is_some();
         match command.command {
             Some(Command::Append(append)) => {
                 self.expire_cursors(&append);
@@ -411,7 +412,7 @@ impl Machine for LogMachine {
                 Ok(LogReply::Append(outcomes, commands))
             }
             Some(Command::Trim(trim)) => Ok(self.trim(&trim)),
-            Some(Command::Checkpoint(command)) => self.run_checkpoint_command(command),
+            Some(Command::Checkpoint(command)) => self.run_checkpoint_command(command, is_of_writer),
             Some(Command::Archive(command)) => self.run_archive_command(command),
             Some(Command::Import(import)) => {
                 // A client has sent the state of the backup. If that is invalid, only this command fails.
@@ -425,7 +426,12 @@ impl Machine for LogMachine {
             }
             Some(Command::AcquireWriter(request)) => {
                 let now = self.time.by_clock(self.time.now());
-                match self.writer.acquire(request, self.end, now) {
+                let former_epoch = self.writer.status().epoch;
+                let outcome = self.writer.acquire(request, self.end, now);
+                if self.writer.confirm(former_epoch).is_err() {
+                    self.checkpoints.end_uploads_of_writer();
+                }
+                match outcome {
                     Ok(acquired) => Ok(LogReply::Acquired(acquired)),
                     Err(mismatch) => Ok(LogReply::EpochMismatch(mismatch)),
                 }

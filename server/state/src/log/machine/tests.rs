@@ -462,6 +462,13 @@ fn blank_machine_of_an_exclusive_log_is_exclusive() {
 }
 
 #[test]
+fn exclusive_log_without_a_writer_refuses_the_epoch_0() {
+    let mut machine = LogMachine::with_exclusive(true);
+    let outcomes = apply_under(&mut machine, 1, vec![batch(1, None)], vec![conditions(0, Some(0), None)]);
+    assert_eq!(outcomes, [BatchOutcome::WriterRequired]);
+}
+
+#[test]
 fn entry_with_other_rules_is_refused_by_name() {
     let command = Some(stored::log_command::Command::Append(stored::AppendBatches::default()));
     let entry =
