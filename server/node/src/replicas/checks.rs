@@ -90,6 +90,11 @@ struct WakeUp {
 }
 
 impl WakeUp {
+    /// Returns true if a crash has interrupted so many logs that they use half of the node's `limit` of permits.
+    const fn is_part_of_a_burst(&self, limit: usize) -> bool {
+        self.was_interrupted && self.permits_in_use > limit / 2
+    }
+
     /// Returns the pause that has to follow, on a node with `limit` permits. No pause follows an interrupted
     /// log: it was awake beside the same clients before the crash, and the node is not ready until it has run again.
     fn pause(&self, limit: usize) -> Option<Duration> {
@@ -132,6 +137,9 @@ impl Replicas {
                         permits_in_use: limit - permits.available_permits(),
                         is_node_busy: now < load_is_known_from || self.context.peers().copy_pace().is_busy(now),
                     };
+                    if is_woken && wake_up.is_part_of_a_burst(limit) {
+                        self.rounds.yield_to_wake_ups();
+                    }
                     if is_woken && let Some(pause) = wake_up.pause(limit) {
                         clock.sleep(pause).await;
                     }

@@ -86,8 +86,11 @@ impl Replicas {
             let clock = self.context.clock();
             let timing = &self.context.config().group;
             // A log without a majority must not keep the others asleep.
+            if interruption_permit.is_some() {
+                let _ = clock.timeout(timing.election_max, self.live_leader_known(replica)).await;
+                return drop(interruption_permit);
+            }
             let _ = clock.timeout(timing.election_max, replica.group().leader_known()).await;
-            drop(interruption_permit);
             let Some(permit) = election_permit else { return };
             if clock.monotonic().saturating_sub(replica.activity().started()) < timing.election_min {
                 self.wake_admission.end_in_time(permit);
@@ -100,6 +103,23 @@ impl Replicas {
             () = self.wait_until_idle(replica, work_permit) => {}
             (never, ()) = join(self.find_leader(replica, should_lead), hold_until_elected) => match never {},
         }
+    }
+
+    /// Waits until `replica`, which has just started, has a leader that runs. The leader that its saved vote names does
+    /// not count: after a crash of all nodes, every follower knows such a one.
+    async fn live_leader_known(&self, replica: &LogReplica) {
+        let group = replica.group();
+        let saved_term = group.status().term;
+        let mut roles = group.watch_roles();
+        // A heartbeat of the former leader changes no role, so it is looked for at intervals.
+        let interval = self.context.config().group.heartbeat;
+        while group.last_heartbeat().is_none() && roles.leader().is_none_or(|(term, _)| term == saved_term) {
+            let has_stopped = self.context.clock().timeout(interval, roles.changed()).await == Ok(false);
+            if has_stopped {
+                return;
+            }
+        }
+        group.leader_known().await;
     }
 
     /// Returns true if clients keep `replica` awake, or if it never sleeps.

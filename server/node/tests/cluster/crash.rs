@@ -1,5 +1,6 @@
 //! Busy logs come back quickly after a crash of all nodes.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -61,6 +62,53 @@ async fn reads_after_a_crash_grow_with_the_logs_and_not_with_their_entries() {
     for (_, replica) in cluster.replicas("log-0").await {
         assert_eq!(cluster.read_all(&replica, Offset::new(RECORDS + 1)).await.len() as u64, RECORDS + 1);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn interrupted_logs_wake_up_no_faster_than_their_elections_end() {
+    const LOGS: usize = 60;
+    let mut cluster = Cluster::on_paused_clock(3).found().await;
+    let names = create_logs(&cluster, LOGS).await;
+    let mut former_terms = BTreeMap::new();
+    let mut replicas = Vec::new();
+    for name in &names {
+        let (_, leader) = cluster.leader(name).await;
+        former_terms.insert(leader.key().group, leader.group().status().term);
+        for (node, replica) in cluster.replicas(name).await {
+            cluster.catches_up(node, name, leader.range().end()).await;
+            replicas.push((node, replica.key()));
+        }
+    }
+    // An uncommitted entry marks a replica as interrupted.
+    for (node, key) in replicas {
+        repeat_last_entry(&cluster, node, key).await;
+    }
+    kill_all(&mut cluster);
+    // Each message takes a moment, so that elections take longer than the starts of replicas.
+    cluster.wires.limit(200_000);
+    cluster.start_all().await;
+
+    let mut most_without_election = 0;
+    let all_have_elected = async {
+        // A log without clients falls asleep again soon after its election.
+        let mut elected = BTreeSet::new();
+        while elected.len() < LOGS {
+            for (_, node) in cluster.running() {
+                let mut without_election = 0;
+                for (log, _, status) in node.replicas() {
+                    match former_terms.get(&log) {
+                        Some(former) if status.term == *former => without_election += 1,
+                        Some(_) => drop(elected.insert(log)),
+                        None => {}
+                    }
+                }
+                most_without_election = most_without_election.max(without_election);
+            }
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    cluster.within("all logs elect a leader", all_have_elected).await;
+    assert!(most_without_election <= 3 * Cluster::BACKGROUND_WAKE_UPS, "{most_without_election} logs at once");
 }
 
 #[tokio::test(start_paused = true)]

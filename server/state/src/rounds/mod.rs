@@ -10,6 +10,9 @@
 //!
 //! A *beat* is the end of a heartbeat interval. A round counts until it ends, or until the second beat after its start.
 //! So logs that have just lost their majority cannot use up the budget.
+//!
+//! After a crash, the logs that run again would take most of the CPU time from those that still have to wake up. So
+//! entries *yield* meanwhile: only a few are in flight.
 
 mod limit;
 
@@ -26,6 +29,9 @@ use tokio::sync::oneshot;
 /// Maximum number of questions in flight. Unlike an entry, a question gains nothing by waiting. So this limit only
 /// keeps questions from delaying the heartbeats.
 const MAX_QUESTIONS: usize = 64;
+
+/// Maximum number of entries in flight while they yield.
+const MAX_YIELDING_ENTRIES: usize = 2;
 
 /// Budget of one node. Clones share it.
 #[derive(Clone, Debug)]
@@ -44,6 +50,8 @@ pub enum Purpose {
 struct Budget {
     /// Number of beats so far.
     beat: u64,
+    /// Entries yield while `beat` is below this number.
+    yield_before_beat: u64,
     limit: Limit,
     /// Indexed by `Purpose`.
     rounds: [Rounds; 2],
@@ -74,8 +82,13 @@ impl Budget {
         self.rounds[purpose as usize].new + self.rounds[purpose as usize].old
     }
 
+    const fn is_yielding(&self) -> bool {
+        self.beat < self.yield_before_beat
+    }
+
     fn has_room(&self, purpose: Purpose) -> bool {
         let limit = match purpose {
+            Purpose::Entry if self.is_yielding() => MAX_YIELDING_ENTRIES,
             Purpose::Entry => self.limit.entries(),
             Purpose::Question => MAX_QUESTIONS,
         };
@@ -108,6 +121,12 @@ impl RoundBudget {
         turn.await.expect("the budget keeps the sender until its turn")
     }
 
+    /// Lets entries yield until the second beat from now. They never yield for longer than the caller makes progress.
+    pub fn yield_to_wake_ups(&self) {
+        let mut budget = self.0.lock();
+        budget.yield_before_beat = budget.beat + 2;
+    }
+
     /// Returns true if a log may propose a small entry before its earlier ones are committed.
     pub(crate) fn allows_pipelining(&self) -> bool {
         let mut budget = self.0.lock();
@@ -127,7 +146,7 @@ impl RoundBudget {
 
     /// Begins the rounds that have waited longest, as far as the limit or a new wave allows.
     fn admit(&self, budget: &mut Budget, purpose: Purpose) {
-        let wave = if purpose == Purpose::Entry && budget.has_room(purpose) {
+        let wave = if purpose == Purpose::Entry && budget.has_room(purpose) && !budget.is_yielding() {
             budget.limit.wave(budget.rounds[purpose as usize].waiting.len())
         } else {
             0
@@ -226,6 +245,18 @@ mod tests {
         assert_eq!(next.len(), stuck.len());
         drop(stuck);
         assert!(take_all(&budget).is_empty());
+    }
+
+    #[test]
+    fn entries_yield_to_wake_ups_until_the_second_beat() {
+        let budget = RoundBudget::default();
+        let usual = take_all(&budget).len();
+        assert!(usual > MAX_YIELDING_ENTRIES);
+        budget.yield_to_wake_ups();
+        budget.on_beat();
+        assert_eq!(take_all(&budget).len(), MAX_YIELDING_ENTRIES);
+        budget.on_beat();
+        assert!(take_all(&budget).len() >= usual);
     }
 
     #[test]
