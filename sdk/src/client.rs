@@ -11,7 +11,7 @@ use quipu_protocol::{
 
 use crate::cluster::{CallError, Cluster, Silence, Target};
 use crate::reader::read_error;
-use crate::requests::{Offsets, decode, offset_at, offsets, status};
+use crate::requests::{Offsets, decode, offset_at, offsets, status, status_of_majority};
 use crate::wire::FromMessage;
 use crate::{
     AlterLogError, AlteredLog, Barrier, ClientConfig, ClusterStatus, ConfigError, Consistency, CreateLogError,
@@ -145,9 +145,10 @@ impl Client {
         Ok(decode(answer)?)
     }
 
-    /// Returns the nodes and the number of logs.
+    /// Returns the nodes and the number of logs, as a node of the majority sees them. Only if none of these answers, it
+    /// is the view of a node that is cut off.
     pub async fn status(&self) -> Result<ClusterStatus, RequestError> {
-        let answer = status(&self.cluster).await.map_err(CallError::into_request_error)?;
+        let answer = status_of_majority(&self.cluster).await.map_err(CallError::into_request_error)?;
         Ok(FromMessage::of(answer))
     }
 

@@ -1,14 +1,21 @@
 //! Requests that several operations use.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use quipu_protocol::v1::cluster_client::ClusterClient;
+use quipu_protocol::v1::node_status::State;
 use quipu_protocol::v1::records_client::RecordsClient;
-use quipu_protocol::{LogName, Offset, OffsetRange, Timestamp, v1};
+use quipu_protocol::{LogName, NodeId, Offset, OffsetRange, Timestamp, v1};
 
 use crate::cluster::{CallError, Cluster, NodeResponse, Target};
 use crate::wire::{FromMessage, TryFromMessage};
 use crate::{Consistency, OffsetAt, RequestError, Staleness};
+
+/// Longest wait for the status of further nodes. Each of them waits a second for its silent peers.
+const SECOND_OPINION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Requests the status of all nodes, and caches their addresses.
 pub(crate) async fn status(cluster: &Arc<Cluster>) -> Result<v1::StatusResponse, CallError> {
@@ -17,6 +24,43 @@ pub(crate) async fn status(cluster: &Arc<Cluster>) -> Result<v1::StatusResponse,
     let learned = cluster.on_status(&answer.address, &answer.value);
     learned.map_err(|mismatch| CallError::GivenUp(mismatch.into()))?;
     Ok(answer.value)
+}
+
+/// Requests the status from a node that reaches a majority, if there is one.
+///
+/// A node that is cut off reports all others as down, although they may work well. So if the first answer has no
+/// majority of nodes that are up, the others are asked for their own view.
+pub(crate) async fn status_of_majority(cluster: &Arc<Cluster>) -> Result<v1::StatusResponse, CallError> {
+    let first = status(cluster).await?;
+    if first.cluster_id == 0 || reaches_majority(&first) {
+        return Ok(first);
+    }
+    let ask = |node: &v1::NodeStatus| {
+        let call = |channel| async { ClusterClient::new(channel).status(v1::StatusRequest::default()).await };
+        cluster.call_within(SECOND_OPINION_TIMEOUT, Target::Node(NodeId::new(node.id)), call)
+    };
+    let mut answers: FuturesUnordered<_> = nodes_down(&first).map(ask).collect();
+    let of_majority = async {
+        while let Some(answer) = answers.next().await {
+            if let Ok(NodeResponse { value, .. }) = answer
+                && reaches_majority(&value)
+            {
+                return Some(value);
+            }
+        }
+        None
+    };
+    let second = cluster.environment.clock.timeout(SECOND_OPINION_TIMEOUT, of_majority).await;
+    Ok(second.ok().flatten().unwrap_or(first))
+}
+
+fn nodes_down(status: &v1::StatusResponse) -> impl Iterator<Item = &v1::NodeStatus> {
+    status.nodes.iter().filter(|node| node.state() == State::Down)
+}
+
+/// Returns true if the sender of `status` has a cluster, and reaches more than half of its nodes.
+fn reaches_majority(status: &v1::StatusResponse) -> bool {
+    status.cluster_id != 0 && 2 * nodes_down(status).count() < status.nodes.len()
 }
 
 /// Offsets of a log that can be read.
