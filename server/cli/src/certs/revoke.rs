@@ -7,8 +7,8 @@ use std::time::Duration;
 use clap::Args;
 use quipu_admin::failure::Failure;
 use quipu_output::{self as output, Table};
-use quipu_sdk::system::tls::CERTIFICATE_FILE;
-use quipu_sdk::{Client, Environment, KeyId, NodeId, NodeStatus};
+use quipu_sdk::system::tls::{CERTIFICATE_FILE, CertificateInfo};
+use quipu_sdk::{Client, Environment, KeyId, NodeState, NodeStatus, Subject};
 use serde_json::json;
 
 use super::{holder, read_certificate, utc};
@@ -25,8 +25,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// cannot be undone. The holder can get a new certificate, which has a new key.
 ///
 /// To replace a key that is in use, copy tls.crt, renew the certificate, and then revoke the copy.
-/// The key of a running node needs --force. A key that several nodes are using is always refused,
-/// and so is the key in use of a certificate for all nodes.
+/// A key that a node is using needs --force, and so does one that a silent node may be using. A key
+/// that several nodes are using is always refused, and so is the key in use of a certificate for
+/// all nodes.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -36,7 +37,7 @@ pub(crate) struct RevokeArguments {
     /// Directory with a tls.crt, a file with a certificate, or a key id from `quipu certs show`.
     #[arg(value_name = "DIR|FILE|KEY_ID")]
     target: PathBuf,
-    /// Revoke the key even if a running node uses it. That stops the node's work until it has a new
+    /// Revoke the key even if a node may be using it. That node is cut off until it has a new
     /// certificate, so ask `quipu node may-stop` first.
     #[arg(long)]
     force: bool,
@@ -55,28 +56,17 @@ pub(crate) struct RevokedArguments {
 
 impl RevokeArguments {
     pub(super) async fn run(self, client: &Client, environment: &Environment) -> Result<(), Failure> {
-        let (key, holder) = key_of(&self.target)?;
-        let of_holder = holder.map(|holder| format!(" of {holder}")).unwrap_or_default();
-        let user = node_that_keeps(key, client, environment).await;
-        if let Some(node) = user
-            && !self.force
-        {
-            return Err(Failure::Refused(format!(
-                "node {node} is using this key, and would be cut off; nothing was revoked. Give it a new certificate \
-                 with `quipu certs node` first, or pass --force"
-            )));
+        let (key, certificate) = key_of(&self.target)?;
+        let subject = certificate.as_ref().and_then(|certificate| certificate.subject.as_ref());
+        let may_be_of_a_node = certificate.is_none() || matches!(subject, Some(Subject::Node(_) | Subject::AnyNode));
+        if may_be_of_a_node && !self.force {
+            wait_until_unused(key, subject, client, environment).await?;
         }
+
+        let of_holder = certificate.map(|certificate| format!(" of {}", holder(&certificate))).unwrap_or_default();
         if client.access().revoke_key(key).await? {
             writeln!(std::io::stdout(), "revoked the key {key}{of_holder}")?;
-            match user {
-                Some(node) => report(&format!(
-                    "warning: node {node} was using this key, and is now cut off. It returns without a restart once it \
-                     has a new certificate from `quipu certs node`"
-                )),
-                None => {
-                    report("next: if its holder has no newer certificate, issue one with `quipu certs node` or `user`");
-                }
-            }
+            report("next: if its holder has no newer certificate, issue one with `quipu certs node` or `user`");
         } else {
             writeln!(std::io::stdout(), "the key {key}{of_holder} was revoked before")?;
         }
@@ -84,24 +74,39 @@ impl RevokeArguments {
     }
 }
 
-/// Returns a node that uses `key`, and still does so after the time that a renewal of its certificate takes.
-async fn node_that_keeps(key: KeyId, client: &Client, environment: &Environment) -> Option<NodeId> {
+/// Fails unless the nodes show that they have other keys than `key`. They get the time that a renewal takes.
+async fn wait_until_unused(
+    key: KeyId,
+    subject: Option<&Subject>,
+    client: &Client,
+    environment: &Environment,
+) -> Result<(), Failure> {
     let clock = &environment.clock;
     let deadline = clock.monotonic() + RENEWAL_TIMEOUT;
     loop {
-        let node = node_that_uses(key, client).await?;
+        let nodes = client.status().await?.nodes;
+        let Some(obstacle) = nodes.iter().find_map(|node| possible_use(node, key, subject)) else { return Ok(()) };
         if clock.monotonic() >= deadline {
-            return Some(node);
+            return Err(Failure::Refused(format!(
+                "{obstacle}; nothing was revoked. First let it run with a new certificate from `quipu certs node`. Or \
+                 pass --force, which cuts off a node that has this key"
+            )));
         }
         clock.sleep(CHECK_INTERVAL).await;
     }
 }
 
-/// Returns a running node whose certificate has `key`; `None` if there is none, or if the status is not available.
-async fn node_that_uses(key: KeyId, client: &Client) -> Option<NodeId> {
-    let status = client.status().await.ok()?;
-    let uses_key = |node: &&NodeStatus| node.security.is_some_and(|security| security.key == Some(key));
-    status.nodes.iter().find(uses_key).map(|node| node.id)
+/// Returns the reason why `node` may be using `key`, which belongs to `subject` if that is known.
+fn possible_use(node: &NodeStatus, key: KeyId, subject: Option<&Subject>) -> Option<String> {
+    let id = node.id;
+    if matches!(subject, Some(Subject::Node(owner)) if *owner != id) {
+        return None;
+    }
+    if node.state == NodeState::Down {
+        return Some(format!("node {id} does not answer, and may be using this key"));
+    }
+    let uses_key = node.security.is_some_and(|security| security.key == Some(key));
+    uses_key.then(|| format!("node {id} is using this key"))
 }
 
 impl RevokedArguments {
@@ -124,8 +129,8 @@ impl RevokedArguments {
     }
 }
 
-/// Returns the key that `target` names, and its holder if that is known.
-pub(super) fn key_of(target: &Path) -> Result<(KeyId, Option<String>), Failure> {
+/// Returns the key that `target` names, and its certificate unless `target` is only the id of a key.
+pub(super) fn key_of(target: &Path) -> Result<(KeyId, Option<CertificateInfo>), Failure> {
     if matches!(target.try_exists(), Ok(false)) {
         let key = target.to_string_lossy().parse().map_err(|_| {
             let target = target.display();
@@ -139,5 +144,5 @@ pub(super) fn key_of(target: &Path) -> Result<(KeyId, Option<String>), Failure> 
         let file = file.display();
         return Err(Failure::Refused(format!("{file} belongs to a CA: replace that with `quipu certs rotate-ca`")));
     }
-    Ok((certificate.key, Some(holder(&certificate))))
+    Ok((certificate.key, Some(certificate)))
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use quipu_sdk::system::tls::{Authority, CertificateInfo};
-use quipu_tests::{Command, Identity, Load, Node, Secured, certificate_in, metric};
+use quipu_tests::{Command, Identity, Load, Node, Secured, certificate_in, eventually, metric};
 
 const LOGS: [&str; 2] = ["orders", "payments"];
 const WRONG_SECRET: &str = "wrong user name or secret";
@@ -44,7 +44,31 @@ async fn key_of_a_running_node_is_revoked_only_by_force() {
     cluster.quipu(["certs", "revoke", &certificates]).is_refused().await.complains_of("node 3 is using this key");
     cluster.quipu(["certs", "revoked"]).succeeds().await.complains_of("no key is revoked");
 
-    cluster.quipu(["certs", "revoke", &certificates, "--force"]).succeeds().await.mentions("is now cut off");
+    cluster.quipu(["certs", "revoke", &certificates, "--force"]).succeeds().await;
+    // Node 3 is cut off now, and sees the others as down. Its view must neither be shown, nor allow a second revocation.
+    let states = async || {
+        let status = cluster.quipu(["status", "--json"]).run().await.json();
+        [0, 1, 2].map(|position| status["nodes"][position]["state"].as_str().expect("is a word").to_owned())
+    };
+    eventually("node 3 is cut off", async || match states().await {
+        states if states == ["up", "up", "down"] => Ok(()),
+        states => Err(format!("{states:?}")),
+    })
+    .await;
+    // Each command chooses its node at random.
+    for _ in 0..8 {
+        assert_eq!(states().await, ["up", "up", "down"]);
+    }
+    let second = cluster.quipu(["certs", "revoke", &cluster.path("node-2")]).is_refused().await;
+    second.complains_of("node 2 is using this key");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn key_of_a_silent_node_is_not_taken_for_unused() {
+    let cluster = Secured::start(3).await;
+    cluster.node(3).kill();
+    let refusal = cluster.quipu(["certs", "revoke", &cluster.path("node-3")]).is_refused().await;
+    refusal.complains_of("node 3 does not answer, and may be using this key");
 }
 
 /// New connections read the files at most once a second, and a handshake keeps the key that it began with.
