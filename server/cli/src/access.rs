@@ -214,10 +214,7 @@ async fn grant(change: &Change, client: &Client) -> Result<(), Failure> {
     let user = &change.user;
     let text = change.text();
     let changed = client.access().grant(user, &change.checked_permissions(Effect::Allow)?).await?;
-    if let ResourcePattern::Logs(pattern) = change.pattern() {
-        warn_if_it_misses_its_topic(&pattern, client).await;
-    }
-    warn_if_it_names_a_topic(&change.pattern(), &change.actions.0, client).await;
+    warn_if_it_misses_a_topic(&change.pattern(), &change.actions.0, client).await;
     let message = if changed { format!("granted {text} to {user}") } else { format!("no change: {user} has {text}") };
     Ok(writeln!(io::stdout(), "{message}")?)
 }
@@ -226,38 +223,31 @@ async fn deny(change: &Change, client: &Client) -> Result<(), Failure> {
     let user = &change.user;
     let text = change.text();
     let changed = client.access().grant(user, &change.checked_permissions(Effect::Deny)?).await?;
-    if let ResourcePattern::Logs(pattern) = change.pattern() {
-        warn_if_it_misses_its_topic(&pattern, client).await;
-    }
-    warn_if_it_names_a_topic(&change.pattern(), &change.actions.0, client).await;
+    warn_if_it_misses_a_topic(&change.pattern(), &change.actions.0, client).await;
     let message =
         if changed { format!("denied {text} to {user}") } else { format!("no change: {user} has a denial of {text}") };
     Ok(writeln!(io::stdout(), "{message}")?)
 }
 
-/// Warns if `pattern` names the partitions of a topic that is a plain log. Nobody would notice that such a permission misses it.
-async fn warn_if_it_misses_its_topic(pattern: &LogPattern, client: &Client) {
-    let Some(Ok(name)) = pattern.as_topic().map(str::parse::<TopicName>) else { return };
-    let Ok(described) = client.describe_topic(&name).await else { return };
-    if !described.partitions.iter().any(|partition| pattern.matches(&partition.log)) {
-        report(&format!("warning: {:?} matches no log of the topic {name}: use topic:{name}", pattern.as_str()));
-    }
-}
-
-/// Warns if `pattern` is the name of a topic. It then matches none of that topic's logs, which are `TOPIC/0` and so on.
-async fn warn_if_it_names_a_topic(pattern: &ResourcePattern, actions: &BTreeSet<Action>, client: &Client) {
+/// Warns if `pattern` seems to mean a topic, but matches none of its logs. Nobody might notice that otherwise.
+///
+/// The logs of a topic are `TOPIC/0` and so on, whereas a plain log is a topic under its own name.
+async fn warn_if_it_misses_a_topic(pattern: &ResourcePattern, actions: &BTreeSet<Action>, client: &Client) {
     let ResourcePattern::Logs(pattern) = pattern else { return };
     let is_pattern_of_ids = actions.iter().all(|action| matches!(action, Action::Group | Action::Transact));
     if is_pattern_of_ids {
         return;
     }
-    let Ok(name) = pattern.as_str().parse::<TopicName>() else { return };
+    let text = pattern.as_str();
+    let Ok(name) = pattern.as_topic().unwrap_or(text).parse::<TopicName>() else { return };
     let Ok(described) = client.describe_topic(&name).await else { return };
-    if !described.topic.is_plain_log {
-        report(&format!(
-            "warning: {name} is a topic, and {:?} matches none of its logs: use --topic {name}",
-            pattern.as_str()
-        ));
+    if described.partitions.iter().any(|partition| pattern.matches(&partition.log)) {
+        return;
+    }
+    if described.topic.is_plain_log {
+        report(&format!("warning: {name} is a plain log, and {text:?} does not match it: use the pattern {name}"));
+    } else {
+        report(&format!("warning: {name} is a topic, and {text:?} matches none of its logs: use --topic {name}"));
     }
 }
 
@@ -381,7 +371,7 @@ async fn check(arguments: &CheckArguments, client: &Client) -> Result<(), Failur
         None => log.clone().expect("clap requires a topic or a log"),
     };
     let decision = client.access().check(user, *action, &log).await.map_err(Failure::from_access_query)?;
-    warn_if_it_names_a_topic(&log, &BTreeSet::from([*action]), client).await;
+    warn_if_it_misses_a_topic(&log, &BTreeSet::from([*action]), client).await;
     match decision {
         Decision::Allowed(grant) => Ok(writeln!(io::stdout(), "allowed: {user} has {grant}")?),
         Decision::Denied(denial) => Err(Failure::Refused(format!("denied: {user} has {denial}"))),

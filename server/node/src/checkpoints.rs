@@ -242,14 +242,14 @@ async fn end_futile_uploads(log: &LogReplica) {
     }
 }
 
-/// Fails if `upload` has ended. Proposes a renewal unless this replica leads and the upload was renewed recently. On a
-/// follower, that proposal fails with the leader's name.
+/// Fails if `upload` has ended, or if `epoch` is fenced. Proposes a renewal unless this replica
+/// leads and the upload was renewed recently. On a follower, that proposal fails with the leader's name.
 async fn renew(log: &LogReplica, epoch: Option<WriterEpoch>, upload: CheckpointId) -> Result<(), CheckpointError> {
+    // The fence has ended the upload too. But its writer has to stop, and not to begin another one.
+    if let Some(epoch) = epoch {
+        log.check_not_fenced(epoch)?;
+    }
     if log.has_upload_ended(upload) {
-        // A writer that was replaced has to stop, and not to begin another upload.
-        if let Some(epoch) = epoch {
-            log.check_not_fenced(epoch)?;
-        }
         return Err(CheckpointRefusal::Gone.into());
     }
     if log.group().status().role != Role::Leader || !log.is_upload_fresh(upload) {

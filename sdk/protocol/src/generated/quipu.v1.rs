@@ -2515,7 +2515,7 @@ pub struct PutChunksRequest {
     /// At most 256.
     #[prost(message, repeated, tag = "4")]
     pub chunks: ::prost::alloc::vec::Vec<Chunk>,
-    /// The epoch with which the upload has begun. If a newer one has ended the upload, the error is Fenced.
+    /// The epoch with which the upload has begun. Once a newer one was acquired, the error is Fenced.
     #[prost(uint64, optional, tag = "5")]
     pub writer_epoch: ::core::option::Option<u64>,
 }

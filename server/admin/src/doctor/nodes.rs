@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quipu_output::counted;
-use quipu_sdk::{ByteCount, NodeState, NodeStatus, TimeSpan};
+use quipu_sdk::{ByteCount, NodeState, NodeStatus, TimeSpan, WaitingReason};
 
 use super::finding::Finding;
 use super::finding::Severity::{Problem, Warning};
@@ -70,6 +70,13 @@ fn outage(node @ NodeStatus { id, address, .. }: &NodeStatus, survey: &Survey, s
             "After a recovery, start it with an empty data directory. If it is not to return, see quipu node remove.",
             "quipu node list",
         ),
+        // Its start would restore the majority, and the empty nodes would join on what may be the wrong disks.
+        Outage::Dead if survey.status.waiting_nodes.iter().any(|node| node.reason == WaitingReason::NoMajority) => {
+            Problem.of("dead-node", id, format!("node {id} is down: its process does not run")).advice(
+                "Check the mounts of all nodes that run empty first. Then check its own, and start it:",
+                restart,
+            )
+        }
         Outage::Dead => Problem.of("dead-node", id, format!("node {id} is down: its process does not run")).advice(
             format!("{address} refuses connections. The end of the node's log says why. Stop no other node."),
             restart,
@@ -100,7 +107,7 @@ fn outage(node @ NodeStatus { id, address, .. }: &NodeStatus, survey: &Survey, s
         }
         Outage::CutOff => {
             Problem.of("cut-off-node", id, format!("node {id} runs, but does not answer its peers")).advice(
-                "It may be starting, or have another cluster_name. Check its log, and the network between the nodes.",
+                "It may be starting, lack its disk, or have another cluster_name. Check its log, its mounts and the network.",
                 restart,
             )
         }
