@@ -28,7 +28,7 @@
 #
 # -e QUIPU_SECURITY_INSECURE=true runs a node without TLS instead.
 
-FROM rust:1-bookworm AS build
+FROM rust:1.100-bookworm AS build
 RUN apt-get update && apt-get install -y --no-install-recommends libclang-dev && rm -rf /var/lib/apt/lists/*
 WORKDIR /source
 COPY . .

@@ -17,7 +17,7 @@
 
 static void wait_while_held(const char *call) {
     const char *control = getenv("STALL_FDATASYNC_FILE");
-    if (control == NULL || access(control, F_OK) != 0) {
+    if (control == nullptr || access(control, F_OK) != 0) {
         return;
     }
     char path[4096];
@@ -32,13 +32,13 @@ static void wait_while_held(const char *call) {
     }
     const struct timespec moment = {.tv_sec = 0, .tv_nsec = 1000 * 1000};
     while (access(control, F_OK) == 0) {
-        nanosleep(&moment, NULL);
+        nanosleep(&moment, nullptr);
     }
 }
 
 static void add_latency(void) {
     const char *setting = getenv("SLOW_FDATASYNC_MICROSECONDS");
-    if (setting == NULL) {
+    if (setting == nullptr) {
         return;
     }
     long microseconds = atol(setting);
@@ -50,7 +50,7 @@ static void add_latency(void) {
 /* Calls the C library's own function of this name. */
 static int real(const char *name, int file) {
     int (*function)(int) = (int (*)(int))dlsym(RTLD_NEXT, name);
-    if (function == NULL) {
+    if (function == nullptr) {
         errno = ENOSYS;
         return -1;
     }

@@ -90,7 +90,7 @@ pub(crate) fn library() -> &'static Path {
         let library = scratch().join(format!("stall_fdatasync-{}.so", std::process::id()));
         let compiler = std::env::var_os("CC").unwrap_or_else(|| "cc".into());
         let output = std::process::Command::new(&compiler)
-            .args(["-std=gnu11", "-O1", "-Wall", "-Werror", "-shared", "-fPIC", "-o"])
+            .args(["-std=gnu23", "-O1", "-Wall", "-Werror", "-shared", "-fPIC", "-o"])
             .arg(&library)
             .arg(&source)
             .arg("-ldl")

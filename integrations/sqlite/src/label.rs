@@ -48,10 +48,11 @@ impl Label {
 
     /// Returns the first intact label in the content of its `file`.
     pub(crate) fn decode(file: &[u8]) -> Option<Self> {
-        file.chunks_exact(LABEL_BYTES).find_map(Self::decode_one)
+        let (copies, _) = file.as_chunks();
+        copies.iter().find_map(Self::decode_one)
     }
 
-    fn decode_one(bytes: &[u8]) -> Option<Self> {
+    fn decode_one(bytes: &[u8; LABEL_BYTES]) -> Option<Self> {
         let (content, hash) = bytes.split_at(CONTENT_BYTES);
         if XxHash3_64::oneshot(content).to_be_bytes() != hash {
             return None;

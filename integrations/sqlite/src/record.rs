@@ -100,7 +100,8 @@ impl Record {
     }
 
     pub(crate) fn pages(&self) -> impl Iterator<Item = (u32, &[u8])> {
-        self.0[HEADER_BYTES..].chunks_exact(ENTRY_BYTES).map(|entry| (number_at(entry, 0), &entry[4..]))
+        let (entries, _) = self.0[HEADER_BYTES..].as_chunks::<ENTRY_BYTES>();
+        entries.iter().map(|entry| (number_at(entry, 0), &entry[4..]))
     }
 
     pub(crate) const fn bytes(&self) -> &Bytes {

@@ -64,7 +64,7 @@ struct LastClaims {
     /// Version of openraft's metrics from which the claims were made. The claims can be reused until it changes.
     version: u64,
     /// Node of each follower, and the claim for that follower.
-    to: SmallVec<[(NodeId, Claim); 2]>,
+    to: SmallVec<(NodeId, Claim), 2>,
 }
 
 impl PendingClaim {
@@ -130,7 +130,7 @@ impl<M: Machine> Group<M> {
 
     /// Builds the claim for each follower from openraft's metrics. Returns `None` if this replica does not lead, or
     /// openraft does not replicate to exactly the members.
-    fn current_claims(&self) -> Option<SmallVec<[(NodeId, Claim); 2]>> {
+    fn current_claims(&self) -> Option<SmallVec<(NodeId, Claim), 2>> {
         let metrics = self.inner.metrics.borrow_watched();
         let replication = metrics.replication.as_ref().filter(|_| metrics.state == ServerState::Leader)?;
         let members = metrics.membership_config.membership();

@@ -140,7 +140,7 @@ impl MissedBeats {
     /// and `since_heartbeat` returns their number.
     fn on_skipped(&self, beats: u64, since_heartbeat: impl Fn() -> u64) {
         let add = |missed| Some(if missed == 0 { beats.min(since_heartbeat()) } else { missed + beats });
-        let _ = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+        let _ = self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, add);
     }
 
     /// Result of the last [`on_beat`](Self::on_beat); 0 after a heartbeat.

@@ -45,7 +45,7 @@ impl Readers {
     }
 
     pub(super) fn on_beat(&self) {
-        let _ = self.new_for.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
+        let _ = self.new_for.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
         // The beats since the last read advance only while no reader waits.
         if Arc::strong_count(&self.beats) == 1 {
             self.beats.fetch_add(1, Ordering::Relaxed);

@@ -90,7 +90,7 @@ impl Share {
     pub(super) fn try_add(&mut self, bytes: u64) -> bool {
         let account = &self.account;
         let add = |total: u64| total.checked_add(bytes).filter(|sum| *sum <= account.limit);
-        if account.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_err() {
+        if account.bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, add).is_err() {
             account.ended_at_limit.fetch_add(1, Ordering::Relaxed);
             return false;
         }

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 
 use openraft_rt::watch::{RecvError, SendError, Watch, WatchReceiver, WatchSender};
-use parking_lot::{Mutex, RwLock, RwLockReadGuard};
+use parking_lot::{Mutex, RecursiveRwLock, RecursiveRwLockReadGuard};
 use tokio::sync::Notify;
 use tokio::task::coop::cooperative;
 
@@ -22,7 +22,7 @@ pub struct Receiver<T> {
 }
 
 struct Channel<T> {
-    value: RwLock<T>,
+    value: RecursiveRwLock<T>,
     /// Changes only while `value` is locked for writing.
     version: AtomicU64,
     senders: AtomicUsize,
@@ -40,11 +40,11 @@ type Filter<T> = Box<dyn FnMut(&T) -> bool + Send>;
 impl Watch for SmallWatch {
     type Sender<T: Send + Sync> = Sender<T>;
     type Receiver<T: Send + Sync> = Receiver<T>;
-    type Ref<'a, T: Send + 'a> = RwLockReadGuard<'a, T>;
+    type Ref<'a, T: Send + 'a> = RecursiveRwLockReadGuard<'a, T>;
 
     fn channel<T: Send + Sync>(value: T) -> (Sender<T>, Receiver<T>) {
         let channel = Arc::new(Channel {
-            value: RwLock::new(value),
+            value: RecursiveRwLock::new(value),
             version: AtomicU64::new(0),
             senders: AtomicUsize::new(1),
             receivers: AtomicUsize::new(1),
@@ -84,8 +84,8 @@ impl<T: Send + Sync> WatchSender<SmallWatch, T> for Sender<T> {
         true
     }
 
-    fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
-        self.0.value.read_recursive()
+    fn borrow_watched(&self) -> RecursiveRwLockReadGuard<'_, T> {
+        self.0.value.read()
     }
 
     fn subscribe(&self) -> Receiver<T> {
@@ -131,12 +131,12 @@ impl<T: Send + Sync> WatchReceiver<SmallWatch, T> for Receiver<T> {
         .await
     }
 
-    fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
-        self.channel.value.read_recursive()
+    fn borrow_watched(&self) -> RecursiveRwLockReadGuard<'_, T> {
+        self.channel.value.read()
     }
 
-    fn borrow_and_update(&mut self) -> RwLockReadGuard<'_, T> {
-        let value = self.channel.value.read_recursive();
+    fn borrow_and_update(&mut self) -> RecursiveRwLockReadGuard<'_, T> {
+        let value = self.channel.value.read();
         self.seen = self.channel.version.load(SeqCst);
         value
     }

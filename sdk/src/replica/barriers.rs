@@ -48,7 +48,7 @@ impl<T: Clone> SharedCalls<T> {
 
     /// Makes the calls that are wanted, for ever.
     pub(super) async fn serve<F: Future<Output = T>>(&self, call: impl Fn() -> F) {
-        for number in 1.. {
+        for number in 1..=u64::MAX {
             while self.wanted.load(Ordering::SeqCst) < number {
                 self.on_wanted.notified().await;
             }

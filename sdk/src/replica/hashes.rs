@@ -135,11 +135,13 @@ impl Hashes {
     /// Decodes a report. Never fails: a truncated report yields the hashes that are complete.
     pub(super) fn decode(bytes: &[u8]) -> Self {
         let Some((interval_ms, entries)) = bytes.split_first_chunk::<NUMBER_BYTES>() else { return Self::default() };
-        let decode =
-            |entry: &[u8]| Some((Offset::new(u64::from_le_bytes(*entry.first_chunk()?)), *entry.last_chunk()?));
+        let (entries, _) = entries.as_chunks();
+        let decode = |entry: &[u8; NUMBER_BYTES + HASH_BYTES]| {
+            Some((Offset::new(u64::from_le_bytes(*entry.first_chunk()?)), *entry.last_chunk()?))
+        };
         Self {
             interval: Duration::from_millis(u64::from_le_bytes(*interval_ms)),
-            by_offset: entries.chunks_exact(NUMBER_BYTES + HASH_BYTES).filter_map(decode).collect(),
+            by_offset: entries.iter().filter_map(decode).collect(),
         }
     }
 }

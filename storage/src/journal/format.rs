@@ -476,9 +476,9 @@ impl FrameHeader {
 
     /// The entries' terms and payload lengths, from a verified frame.
     pub(super) fn descriptors<'a>(&self, frame: &'a [u8]) -> impl ExactSizeIterator<Item = (u64, u32)> + use<'a> {
-        frame[FRAME_HEADER..FRAME_HEADER + self.count as usize * DESCRIPTOR]
-            .chunks_exact(DESCRIPTOR)
-            .map(|descriptor| (u64(descriptor, 0), u32(descriptor, 8)))
+        let table = &frame[FRAME_HEADER..FRAME_HEADER + self.count as usize * DESCRIPTOR];
+        let (descriptors, _) = table.as_chunks::<DESCRIPTOR>();
+        descriptors.iter().map(|descriptor| (u64(descriptor, 0), u32(descriptor, 8)))
     }
 
     /// The payloads, from a frame whose header was verified; `None` if they are damaged.

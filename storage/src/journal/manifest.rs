@@ -160,7 +160,8 @@ impl Manifest {
         field::set_u64(&mut bytes, NODE_OFFSET, self.owner.node.get());
         field::set_u64(&mut bytes, INCARNATION_OFFSET, self.owner.incarnation.get());
         field::set_u64(&mut bytes, NEXT_SEGMENT_OFFSET, self.next_segment);
-        for (segment, item) in self.segments.iter().zip(bytes[HEADER_BYTES..].chunks_exact_mut(ITEM_BYTES)) {
+        let (items, _) = bytes[HEADER_BYTES..].as_chunks_mut::<ITEM_BYTES>();
+        for (segment, item) in self.segments.iter().zip(items) {
             segment.encode(item);
         }
         let checksum = XxHash3_64::oneshot(&bytes);
@@ -187,7 +188,8 @@ impl Manifest {
             return Err(OpenError::NewerVersion { path: PATH.into(), found: version, known: VERSION });
         }
         // The checksum matches, so `encode` has written these bytes, and it writes only whole items.
-        let segments = bytes[HEADER_BYTES..].chunks_exact(ITEM_BYTES).map(Segment::decode).collect();
+        let (items, _) = bytes[HEADER_BYTES..].as_chunks::<ITEM_BYTES>();
+        let segments = items.iter().map(Segment::decode).collect();
         let manifest = Self {
             owner: Owner {
                 cluster: ClusterId::new(field::u64(&bytes, CLUSTER_OFFSET)),
@@ -239,7 +241,7 @@ impl Segment {
         field::set_u64(item, 48, last_commit);
     }
 
-    fn decode(item: &[u8]) -> Self {
+    fn decode(item: &[u8; ITEM_BYTES]) -> Self {
         let sealed = field::u64(item, 32);
         let kind = field::u64(item, 40);
         let sorting = Sorting { last_commit: field::u64(item, 48), replaces_source: kind == REPLACEMENT };

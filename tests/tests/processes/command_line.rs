@@ -186,7 +186,7 @@ async fn tail_prints_records_appended_from_now_on() {
     // The tail does not report that it has reached the end: records are appended until it prints
     // one.
     let first = async {
-        for i in 0.. {
+        for i in 0..=u64::MAX {
             cluster.quipu(["append", "lines"]).input(format!("line {i}\n")).succeeds().await;
         }
     };

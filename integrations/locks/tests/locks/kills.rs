@@ -66,7 +66,7 @@ async fn lose_no_write_and_give_no_lock_to_two_owners(kills: u32) {
         (1..).zip(join_all((1..=3).map(|id| start(id, directory.path()))).await).collect();
     let (holds, writes) = (RefCell::new(Vec::new()), watch::Sender::new(Vec::new()));
     let compete = async |client: u64| {
-        for attempt in 0_u64.. {
+        for attempt in 0..=u64::MAX {
             sleep(Duration::from_millis(below(10))).await;
             let (owner, asked) = (format!("{client}-{attempt}"), Instant::now());
             let lock = call(&format!("PUT /locks/door?owner={owner}&ttl_ms={}", TTL.as_millis()), "").await;

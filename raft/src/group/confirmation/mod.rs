@@ -63,7 +63,7 @@ pub(super) struct AckTracker {
     /// The followers to which the leader sends no heartbeats at present, and the term for which that was decided.
     silence: Mutex<Option<(Term, Silence)>>,
     /// Term and replica of each heartbeat that is answered locally: see [`Self::answer_next_heartbeats`].
-    answered_ahead: Mutex<SmallVec<[(Term, u64); 2]>>,
+    answered_ahead: Mutex<SmallVec<(Term, u64), 2>>,
     deliveries: Mutex<Deliveries>,
 }
 
@@ -85,7 +85,7 @@ pub(super) struct Acks {
     /// Term of the leader that was answered.
     term: Term,
     /// Latest request that each replica has answered.
-    latest: SmallVec<[(u64, Request); 2]>,
+    latest: SmallVec<(u64, Request), 2>,
 }
 
 /// A request that was sent to a replica.

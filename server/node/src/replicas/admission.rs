@@ -76,15 +76,14 @@ impl WakeAdmission {
     /// Ends a wake-up that took too long. Withholds its permit, unless only [`MIN_PERMITS`] are left.
     pub(super) fn end_slow(&self, permit: OwnedSemaphorePermit) {
         let one_more = |withheld| (withheld < self.max_withheld).then_some(withheld + 1);
-        if self.withheld.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more).is_ok() {
+        if self.withheld.try_update(Ordering::Relaxed, Ordering::Relaxed, one_more).is_ok() {
             permit.forget();
         }
     }
 
     /// Ends a wake-up that was fast enough. Releases its permit, and one withheld permit if there is any.
     pub(super) fn end_in_time(&self, permit: OwnedSemaphorePermit) {
-        if self.withheld.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |withheld| withheld.checked_sub(1)).is_ok()
-        {
+        if self.withheld.try_update(Ordering::Relaxed, Ordering::Relaxed, |withheld| withheld.checked_sub(1)).is_ok() {
             self.requests.add_permits(1);
         }
         drop(permit);

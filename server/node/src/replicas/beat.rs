@@ -62,7 +62,7 @@ impl Replicas {
         let mut elections = Elections::new(options);
         let mut heartbeats = HeartbeatSender::new(Arc::clone(self.context.peers()));
         let mut visit = Visit::default();
-        for beat in 0.. {
+        for beat in 0..=u64::MAX {
             let _ = clock.timeout(options.heartbeat, heartbeats.receive_answers()).await;
             self.rounds.on_beat();
             if heartbeats.avoidable_cost().is_some_and(|cost| visit.allows_skip(clock.monotonic(), cost, options)) {

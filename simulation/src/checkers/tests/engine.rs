@@ -107,7 +107,8 @@ where
 {
     let times = Just((0..2 * MAX_CALLS as u64).collect::<Vec<_>>()).prop_shuffle();
     (vec((calls, prop::bool::weighted(0.8)), 0..=MAX_CALLS), times).prop_map(|(calls, times)| {
-        let spans = times.chunks_exact(2).map(|pair| (pair[0].min(pair[1]), pair[0].max(pair[1])));
+        let (pairs, _) = times.as_chunks();
+        let spans = pairs.iter().map(|&[one, other]| (one.min(other), one.max(other)));
         let timed = calls.into_iter().zip(spans);
         timed
             .map(|(((call, answer), answered), (asked, at))| Attempt {

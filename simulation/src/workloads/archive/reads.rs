@@ -157,7 +157,7 @@ impl Workload<'_> {
         let client = &self.context.client;
         // Many short holds meet a running key compaction. Few long ones let the log sleep.
         let (pause_ms, hold_ms) = if self.context.below(2) == 0 { (900, 400) } else { (4_000, 1_500) };
-        for number in 0.. {
+        for number in 0..=u64::MAX {
             self.context.pause(pause_ms).await;
             let cursor = client.cursor(&self.log, &format!("hold-{number}").parse().expect("a good name"));
             let at = Offset::new(self.end().saturating_sub(self.context.below(40)));

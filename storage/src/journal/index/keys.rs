@@ -27,6 +27,9 @@ pub(super) fn replica(key: ReplicaKey) -> Bytes {
 /// Below every replica's key.
 pub(super) const FIRST: ReplicaKey = ReplicaKey { group: LogId::new(0), replica: ReplicaId::new(0) };
 
+/// Tags of all keys that belong to a [`segment`].
+pub(super) const SEGMENT_TAGS: [u8; 2] = *b"st";
+
 /// Key of a segment's usage with the tag `s`. With the tag `t`, the prefix of the segment's [`sealed`] keys.
 pub(super) fn segment(tag: u8, id: u64) -> Bytes {
     let mut bytes = Vec::with_capacity(9);

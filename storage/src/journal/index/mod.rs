@@ -447,7 +447,7 @@ pub(super) fn remove_frame(
 pub(super) fn remove_segments(kv: &dyn Kv, live_bytes: &mut LiveBytes, id: u64) -> Result<(), KvError> {
     let mut batch = Batch::new();
     live_bytes.drop_through(id);
-    for tag in [b's', b't'] {
+    for tag in keys::SEGMENT_TAGS {
         batch.delete_range(Space::Index, keys::segment(tag, 0), keys::segment(tag, id + 1));
     }
     kv.write(batch)

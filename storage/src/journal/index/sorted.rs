@@ -107,7 +107,7 @@ impl Switch<'_> {
         let usage = SegmentUsage { entry_bytes: self.entry_bytes(), live_bytes, ..self.source_usage };
         batch.put(Space::Index, keys::segment(b's', self.segment.id), rows::usage(usage));
         if self.segment.replaces_source() {
-            for tag in [b's', b't'] {
+            for tag in keys::SEGMENT_TAGS {
                 batch.delete_range(Space::Index, keys::segment(tag, self.source), keys::segment(tag, self.source + 1));
             }
             return;
