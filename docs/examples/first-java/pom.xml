@@ -3,6 +3,9 @@
   <groupId>com.example</groupId>
   <artifactId>orders</artifactId>
   <version>1</version>
+  <properties>
+    <maven.compiler.release>25</maven.compiler.release>
+  </properties>
   <!-- ANCHOR: dependencies -->
   <dependencies>
     <dependency>
@@ -12,8 +15,13 @@
     </dependency>
     <dependency>
       <groupId>org.slf4j</groupId>
+      <artifactId>slf4j-api</artifactId>
+      <version>2.0.20</version>
+    </dependency>
+    <dependency>
+      <groupId>org.slf4j</groupId>
       <artifactId>slf4j-simple</artifactId>
-      <version>1.7.36</version>
+      <version>2.0.20</version>
     </dependency>
   </dependencies>
   <!-- ANCHOR_END: dependencies -->
