@@ -3,7 +3,7 @@
 use std::fs;
 
 use quipu_sdk::{LogConfig, NodePhase};
-use quipu_tests::{Cluster, Node, eventually, http_get};
+use quipu_tests::{Cluster, Command, Node, eventually, http_get};
 
 use crate::nodes::nodes_of;
 
@@ -60,6 +60,9 @@ async fn doctor_names_the_empty_directories_of_a_majority() {
         node.erase_data().start();
         doctor_finds(&cluster, &format!("[empty-without-majority:{number}]")).await;
     }
+
+    let of_empty_node = Command::new(["status", "--bootstrap", cluster.node(2).address()]);
+    of_empty_node.run().await.exits_with(4).prints("").complains_of("has not joined a cluster");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -31,6 +31,10 @@ const LARGE_HOLD_BYTES: u64 = 100_000_000;
 const ALL_COLUMNS: usize = 9;
 const COLUMNS_WITHOUT_TLS: usize = 7;
 
+/// Message about a node that belongs to no cluster. An empty table would suggest a cluster without logs.
+const WITHOUT_CLUSTER: &str = "the node that answered has an empty data directory, and has not joined a cluster: name \
+    another node in --bootstrap, or run `quipu doctor`";
+
 /// Show the nodes and the number of logs.
 ///
 /// A node is up, down (its peers get no response), resyncing (it copies logs onto a new disk, or
@@ -70,6 +74,9 @@ pub(crate) async fn run(
     environment: &Environment,
 ) -> Result<(), Failure> {
     let status = client.status().await?;
+    if status.cluster.get() == 0 {
+        return Err(Failure::Unavailable(WITHOUT_CLUSTER.to_owned()));
+    }
     if arguments.json {
         output::print_json(&to_json(&status))?;
     } else {
