@@ -40,13 +40,16 @@ def shared_target():
 
 def link_flags(names, libraries):
     """Returns the flags of rustc that name the libraries of the crates `names`."""
+    all_messages = Path(libraries).read_text().splitlines()
     # Cargo builds the libraries for macros apart, without overflow checks.
-    messages = "".join(line for line in open(libraries) if '"overflow_checks":true' in line)
+    messages = "".join(line for line in all_messages if '"overflow_checks":true' in line)
     flags = []
     for name in names:
         name = name.replace("-", "_")
         files = sorted(set(re.findall(rf'[^"]*/lib{name}-[0-9a-f]*\.rlib', messages)))
         if len(files) != 1:
             raise Failure(f"expected one library {name} in {libraries}, and found {files}")
-        flags += [f"--extern={name}={files[0]}", f"-Ldependency={Path(files[0]).parent}"]
-    return flags
+        flags.append(f"--extern={name}={files[0]}")
+    # These libraries need further ones, and macros. Each has a directory of its own.
+    directories = set(re.findall(r'"([^"]*)/lib[^"/]*\.(?:rlib|so)"', "".join(all_messages)))
+    return flags + [f"-Ldependency={directory}" for directory in sorted(directories)]

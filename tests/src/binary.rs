@@ -11,7 +11,7 @@ use crate::not_tested;
 
 /// Binary under test.
 ///
-/// `cargo test` builds it into the directory above that of the tests.
+/// `cargo test` builds it into the directory of its profile.
 /// `QUIPU_BINARY` names another one.
 ///
 /// # Panics
@@ -61,12 +61,9 @@ fn find(name: &str, variable: &str) -> PathBuf {
 /// Directory of this program's profile, to which cargo writes binaries, such as `target/debug`.
 pub(crate) fn artifacts() -> PathBuf {
     let program = env::current_exe().expect("the running program's path");
-    let mut directory = program.parent().expect("a program lies in a directory").to_owned();
-    // Cargo puts tests and examples one level below binaries such as `quipu-bench`.
-    if directory.ends_with("deps") || directory.ends_with("examples") {
-        directory.pop();
-    }
-    directory
+    // Cargo puts tests and examples at some depth below that directory, and its lock into it.
+    let profile = program.ancestors().find(|directory| directory.join(".cargo-lock").exists());
+    profile.or(program.parent()).expect("a program lies in a directory").to_owned()
 }
 
 /// Directory for files of tests. It is on the disk of the build, because a file system in

@@ -19,8 +19,8 @@ use anyhow::Context as _;
 /// The build's target directory.
 pub(crate) fn target() -> anyhow::Result<PathBuf> {
     let binary = std::env::current_exe().context("cannot find the path of this binary")?;
-    let profile =
-        binary.parent().filter(|directory| !directory.ends_with("deps")).or_else(|| binary.parent()?.parent());
+    // Cargo puts tests at some depth below the directory of their profile, and its lock into it.
+    let profile = binary.ancestors().find(|directory| directory.join(".cargo-lock").exists()).or(binary.parent());
     let target = profile.and_then(Path::parent).context("this binary is not in a target directory of cargo")?;
     Ok(target.to_owned())
 }

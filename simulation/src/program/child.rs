@@ -106,10 +106,7 @@ impl Test {
     }
 
     pub(super) fn command(&self) -> String {
-        let is_release = env::current_exe().is_ok_and(|program| {
-            // Tests lie in PROFILE/deps, and programs in PROFILE.
-            program.ancestors().skip(1).take(2).any(|directory| directory.ends_with("release"))
-        });
+        let is_release = profile_directory().is_ok_and(|directory| directory.ends_with("release"));
         let profile = if is_release { " --release" } else { "" };
         self.name.as_ref().map_or(format!("cargo run{profile}"), |name| {
             format!("cargo test{profile} -- --include-ignored --exact {name}")
@@ -118,15 +115,20 @@ impl Test {
 
     /// Creates the directory of a failure, beside the results of the build.
     pub(super) fn directory(&self, seed: u64) -> anyhow::Result<PathBuf> {
-        let program = env::current_exe()?;
-        let build =
-            program.ancestors().skip(1).find(|directory| !directory.ends_with("deps")).unwrap_or(Path::new("."));
-        let directory = build
+        let directory = profile_directory()?
             .join("failures")
             .join(format!("{}-{seed}", self.name.as_deref().unwrap_or("main").replace("::", "-")));
         fs::create_dir_all(&directory).with_context(|| format!("cannot create {}", directory.display()))?;
         Ok(directory)
     }
+}
+
+/// Returns the directory of this program's cargo profile, such as `target/debug`, or else the program's own directory.
+fn profile_directory() -> anyhow::Result<PathBuf> {
+    let program = env::current_exe()?;
+    // Cargo puts tests at some depth below that directory, and its lock into it.
+    let profile = program.ancestors().find(|directory| directory.join(".cargo-lock").exists());
+    Ok(profile.or(program.parent()).unwrap_or(Path::new(".")).to_owned())
 }
 
 #[expect(clippy::disallowed_methods, reason = "a new thread has new keys for its hash maps, and no runtime")]

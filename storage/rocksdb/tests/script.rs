@@ -9,7 +9,8 @@ use std::process::Command;
 fn rocksdb_is_compiled_from_the_sources_and_with_the_flags_of_its_crate() {
     let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let test = std::env::current_exe().expect("the running test's path");
-    let profile = test.ancestors().nth(2).expect("a test lies in PROFILE/deps");
+    let profile = test.ancestors().find(|directory| directory.join(".cargo-lock").exists());
+    let profile = profile.expect("a test lies below the directory of its profile");
     let output =
         Command::new(repository.join("scripts/rocksdb")).arg("check").arg(profile).output().expect("the script runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

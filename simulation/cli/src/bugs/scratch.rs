@@ -1,7 +1,6 @@
 //! Copy of the source with all bugs in it, always at the same place, so that only changes are compiled.
 //!
-//! Its target directory starts with the dependencies of the main one: the compiled files as links,
-//! since they are never written again, and cargo's records as copies, since cargo writes to them.
+//! Its target directory starts with a copy of the compiled dependencies of the main one.
 //! Nothing of our own crates is taken, so that no patched build can be mistaken for a real one.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -101,7 +100,7 @@ impl Scratch {
     /// Copies the dependencies of the main target directory, once.
     fn seed_target(&self) -> anyhow::Result<()> {
         let (from, to) = (place::target()?.join("release"), self.target.join("release"));
-        if to.exists() || !from.join("deps").exists() {
+        if to.exists() || !from.join("build").exists() {
             return Ok(());
         }
         // Renamed when it is complete, so that half of it is never used.
@@ -109,19 +108,13 @@ impl Scratch {
         if partial.exists() {
             fs::remove_dir_all(&partial)?;
         }
-        fs::create_dir_all(&partial)?;
-        for (options, name) in [("-al", "deps"), ("-a", "build"), ("-a", ".fingerprint")] {
-            run(Command::new("cp").arg(options).arg(from.join(name)).arg(&partial))?;
-            for entry in fs::read_dir(partial.join(name))? {
-                let path = entry?.path();
-                let is_ours = path.file_name().is_some_and(|name| name.to_string_lossy().contains("quipu"));
-                if is_ours {
-                    if path.is_dir() {
-                        fs::remove_dir_all(&path)?;
-                    } else {
-                        fs::remove_file(&path)?;
-                    }
-                }
+        fs::create_dir_all(partial.join("build"))?;
+        // Cargo keeps a directory for each package.
+        for package in fs::read_dir(from.join("build"))? {
+            let package = package?;
+            let is_ours = package.file_name().to_string_lossy().starts_with("quipu");
+            if !is_ours {
+                run(Command::new("cp").arg("-a").arg(package.path()).arg(partial.join("build")))?;
             }
         }
         fs::rename(partial, to)?;
