@@ -150,6 +150,8 @@ async fn standby_with_the_receivers_name_is_reported_to_an_unprivileged_role() {
     let (source, metrics) = (format!("{} user=ann", primary.conninfo()), format!("127.0.0.1:{}", site.port()));
     let _receiver = site.spawn(&["receive", "--source", &source, "--metrics", &metrics]);
     shows(&metrics, "synchronous", |synchronous| synchronous == 1.0).await;
+    // `status` refuses a log without WAL.
+    Commits::default().add(&primary, 1).await;
 
     let namesake = primary.connect(Mode::Replication, "application_name=Quipu").await.expect("a session");
     shows(&metrics, "namesakes", |count| count == 1.0).await;
