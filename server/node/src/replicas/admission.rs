@@ -12,7 +12,9 @@
 //!
 //! The number of permits follows the cluster's speed. Each wake-up that outlasts the shortest election
 //! timeout removes one, and each other one restores one. Otherwise a node with little CPU time would
-//! run so many elections at once that their votes came too late.
+//! run so many elections at once that their votes came too late. Likewise, each wake-up for background work that
+//! finds no leader within the longest election timeout reserves one of the permits for such work, and each other one
+//! frees one.
 //!
 //! A wake-up by a peer's message does not wait, because its sender has a permit or leads. Only the
 //! number of such starts is limited. Beyond it the message is refused, and its sender repeats it.
@@ -59,6 +61,9 @@ pub(super) struct WakeAdmission {
     max_withheld: usize,
     /// Permits for wake-ups that messages of peers cause.
     messages: Arc<Semaphore>,
+    /// Permits for background work that have to stay unused. Invariant: `background_reserve <= max_background_reserve`.
+    background_reserve: AtomicUsize,
+    max_background_reserve: usize,
 }
 
 impl WakeAdmission {
@@ -70,7 +75,22 @@ impl WakeAdmission {
             withheld: AtomicUsize::new(0),
             max_withheld: config.sleep.concurrent_wake_ups.saturating_sub(MIN_PERMITS),
             messages: Arc::new(Semaphore::new(MAX_STARTS_BY_MESSAGE)),
+            background_reserve: AtomicUsize::new(0),
+            max_background_reserve: config.sleep.background_wake_ups.saturating_sub(MIN_PERMITS),
         }
+    }
+
+    /// Returns the number of permits for background work that have to stay unused, because elections have failed.
+    pub(super) fn background_reserve(&self) -> usize {
+        self.background_reserve.load(Ordering::Relaxed)
+    }
+
+    /// Adapts the reserve to a log that was woken for background work, and `has_found_leader` in time or not.
+    pub(super) fn note_background_election(&self, has_found_leader: bool) {
+        let adapt = |reserve: usize| {
+            if has_found_leader { reserve.saturating_sub(1) } else { self.max_background_reserve.min(reserve + 1) }
+        };
+        self.background_reserve.update(Ordering::Relaxed, Ordering::Relaxed, adapt);
     }
 
     /// Ends a wake-up that took too long. Withholds its permit, unless only [`MIN_PERMITS`] are left.
@@ -169,5 +189,16 @@ mod tests {
         };
         assert_eq!([after(4, WakeAdmission::end_slow), after(100, WakeAdmission::end_slow)], [12, MIN_PERMITS]);
         assert_eq!([after(3, WakeAdmission::end_in_time), after(100, WakeAdmission::end_in_time)], [5, 16]);
+    }
+
+    #[test]
+    fn background_reserve_grows_with_failed_elections_and_always_leaves_permits() {
+        let admission = WakeAdmission::new(&NodeConfig::new(NodeId::new(1), "node:1"));
+        let after = |count: usize, has_found_leader: bool| {
+            (0..count).for_each(|_| admission.note_background_election(has_found_leader));
+            admission.background_reserve()
+        };
+        assert_eq!([after(4, false), after(100, false)], [4, NodeConfig::BACKGROUND_WAKE_UPS - MIN_PERMITS]);
+        assert_eq!([after(60, true), after(100, true)], [2, 0]);
     }
 }

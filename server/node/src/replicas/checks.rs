@@ -120,8 +120,7 @@ impl Replicas {
         if self.context.identity().boot_count <= 1 {
             load_is_known_from += self.context.config().group.heartbeat * BEATS_TO_NOTICE_APPENDS;
         }
-        // The semaphore is never closed.
-        while let Ok(permit) = Arc::clone(&permits).acquire_owned().await
+        while let Some(permit) = self.background_permit(&permits).await
             && !self.leadership.is_leaving()
         {
             let next = self.table.lock().take_check(clock.monotonic());
@@ -137,7 +136,8 @@ impl Replicas {
                         permits_in_use: limit - permits.available_permits(),
                         is_node_busy: now < load_is_known_from || self.context.peers().copy_pace().is_busy(now),
                     };
-                    if is_woken && wake_up.is_part_of_a_burst(limit) {
+                    let usable = limit - self.wake_admission.background_reserve();
+                    if is_woken && wake_up.is_part_of_a_burst(usable) {
                         self.rounds.yield_to_wake_ups();
                     }
                     if is_woken && let Some(pause) = wake_up.pause(limit) {
@@ -148,6 +148,13 @@ impl Replicas {
                 NextCheck::None => self.table.earlier_check().await,
             }
         }
+    }
+
+    /// Takes one of `permits`, once the reserve is available besides it. Returns `None` only if they are closed.
+    async fn background_permit(&self, permits: &Arc<Semaphore>) -> Option<OwnedSemaphorePermit> {
+        let needed = u32::try_from(self.wake_admission.background_reserve() + 1).ok()?;
+        let mut with_reserve = Arc::clone(permits).acquire_many_owned(needed).await.ok()?;
+        with_reserve.split(1)
     }
 
     /// Checks one replica.

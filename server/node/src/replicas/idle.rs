@@ -79,15 +79,17 @@ impl Replicas {
             }
             Cause::NeverSleeps => (None, None, None),
         };
+        let is_background = work_permit.is_some() || interruption_permit.is_some();
         let hold_until_elected = async {
-            if election_permit.is_none() && interruption_permit.is_none() {
+            if election_permit.is_none() && !is_background {
                 return;
             }
             let clock = self.context.clock();
             let timing = &self.context.config().group;
             // A log without a majority must not keep the others asleep.
-            if interruption_permit.is_some() {
-                let _ = clock.timeout(timing.election_max, self.live_leader_known(replica)).await;
+            if is_background {
+                let election = clock.timeout(timing.election_max, self.live_leader_known(replica)).await;
+                self.wake_admission.note_background_election(election.is_ok());
                 return drop(interruption_permit);
             }
             let _ = clock.timeout(timing.election_max, replica.group().leader_known()).await;
