@@ -61,8 +61,12 @@ async fn doctor_names_the_empty_directories_of_a_majority() {
         doctor_finds(&cluster, &format!("[empty-without-majority:{number}]")).await;
     }
 
-    let of_empty_node = Command::new(["status", "--bootstrap", cluster.node(2).address()]);
-    of_empty_node.run().await.exits_with(4).prints("").complains_of("has not joined a cluster");
+    // An empty node lists no nodes. That must not pass for a cluster in which all is well.
+    let key = "ab".repeat(32);
+    for arguments in [&["status"][..], &["log-level", "debug"], &["certs", "revoke", &key]] {
+        let command = Command::new([arguments, &["--bootstrap", cluster.node(2).address()]].concat());
+        command.run().await.exits_with(4).prints("").complains_of("has not joined a cluster");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

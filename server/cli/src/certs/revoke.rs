@@ -84,13 +84,20 @@ async fn wait_until_unused(
     let clock = &environment.clock;
     let deadline = clock.monotonic() + RENEWAL_TIMEOUT;
     loop {
-        let nodes = client.status().await?.nodes;
-        let Some(obstacle) = nodes.iter().find_map(|node| possible_use(node, key, subject)) else { return Ok(()) };
-        if clock.monotonic() >= deadline {
-            return Err(Failure::Refused(format!(
+        let status = crate::status::of_cluster(client).await?;
+        let failure = match status.nodes.iter().find_map(|node| possible_use(node, key, subject)) {
+            Some(obstacle) => Failure::Refused(format!(
                 "{obstacle}; nothing was revoked. First let it run with a new certificate from `quipu certs node`. Or \
                  pass --force, which cuts off a node that has this key"
-            )));
+            )),
+            // The list of nodes may then be incomplete.
+            None if status.catalog_leader.is_none() => {
+                Failure::Unavailable("the catalog has no leader; nothing was revoked. Run `quipu doctor`".to_owned())
+            }
+            None => return Ok(()),
+        };
+        if clock.monotonic() >= deadline {
+            return Err(failure);
         }
         clock.sleep(CHECK_INTERVAL).await;
     }

@@ -31,10 +31,6 @@ const LARGE_HOLD_BYTES: u64 = 100_000_000;
 const ALL_COLUMNS: usize = 9;
 const COLUMNS_WITHOUT_TLS: usize = 7;
 
-/// Message about a node that belongs to no cluster. An empty table would suggest a cluster without logs.
-const WITHOUT_CLUSTER: &str = "the node that answered has an empty data directory, and has not joined a cluster: name \
-    another node in --bootstrap, or run `quipu doctor`";
-
 /// Show the nodes and the number of logs.
 ///
 /// A node is up, down (its peers get no response), resyncing (it copies logs onto a new disk, or
@@ -73,10 +69,7 @@ pub(crate) async fn run(
     client: &Client,
     environment: &Environment,
 ) -> Result<(), Failure> {
-    let status = client.status().await?;
-    if status.cluster.get() == 0 {
-        return Err(Failure::Unavailable(WITHOUT_CLUSTER.to_owned()));
-    }
+    let status = of_cluster(client).await?;
     if arguments.json {
         output::print_json(&to_json(&status))?;
     } else {
@@ -88,6 +81,18 @@ pub(crate) async fn run(
         return Err(Failure::Refused(format!("{reason_not_to_stop}: stop no other node")));
     }
     Ok(())
+}
+
+/// Requests the status. Fails if the node that answers has no cluster: it lists no nodes, so that every check of all
+/// nodes would pass.
+pub(crate) async fn of_cluster(client: &Client) -> Result<ClusterStatus, Failure> {
+    let status = client.status().await?;
+    if status.cluster.get() == 0 {
+        let message = "the node that answered has an empty data directory, and has not joined a cluster: name another \
+            node in --bootstrap, or run `quipu doctor`";
+        return Err(Failure::Unavailable(message.to_owned()));
+    }
+    Ok(status)
 }
 
 fn print(arguments: &StatusArguments, status: &ClusterStatus, environment: &Environment) -> Result<(), Failure> {

@@ -121,6 +121,12 @@ impl Reports {
 
     /// Status of the cluster, as this node sees it, with a report from each node.
     pub async fn cluster_status(&self) -> v1::StatusResponse {
+        let progress = self.context.progress();
+        if self.context.peers().cluster().is_some() {
+            // A node that has just started still replays its catalog, which would show too few nodes and logs.
+            let _ = self.context.clock().timeout(REPORT_TIMEOUT, progress.ready()).await;
+        }
+        let is_catalog_replayed = progress.is_ready();
         let (mut nodes, logs) = self.catalog.view(|catalog| (catalog.peers(), catalog.count())).unwrap_or_default();
         if self.context.peers().cluster().is_some() && !nodes.iter().any(|peer| self.context.is_me(peer.node)) {
             // This node's copy of the catalog does not list the node yet. Its own report, which says so, is included
@@ -151,7 +157,7 @@ impl Reports {
         let without_majority = self.groups_without_majority(&nodes, &lost);
         // A replica goes on naming its last leader after the majority has gone.
         let has_no_majority = without_majority.first.iter().any(|problem| problem.group == LogId::CATALOG.get());
-        let leader = leader.filter(|_| !(has_no_majority && self.readiness.is_cut_off()));
+        let leader = leader.filter(|_| is_catalog_replayed && !(has_no_majority && self.readiness.is_cut_off()));
         v1::StatusResponse {
             cluster_id: self.context.peers().cluster().map_or(0, ClusterId::get),
             recovered_from,
