@@ -39,6 +39,7 @@ pub(crate) struct Cluster {
     group: GroupOptions,
     sleep_after: Option<Duration>,
     relays_connections: bool,
+    background_wake_ups: usize,
 }
 
 struct Node {
@@ -106,6 +107,7 @@ impl Cluster {
             group: GroupOptions::default(),
             sleep_after: Some(NodeConfig::SLEEP_AFTER),
             relays_connections: true,
+            background_wake_ups: Self::BACKGROUND_WAKE_UPS,
         }
     }
 
@@ -142,6 +144,12 @@ impl Cluster {
     /// Keeps two nodes apart while their link is cut.
     pub(crate) fn without_relays(mut self) -> Self {
         self.relays_connections = false;
+        self
+    }
+
+    /// Lets each node wake as many logs at a time as a real one does.
+    pub(crate) fn with_default_background_wake_ups(mut self) -> Self {
+        self.background_wake_ups = NodeConfig::BACKGROUND_WAKE_UPS;
         self
     }
 
@@ -222,7 +230,7 @@ impl Cluster {
         config.group = self.group.clone();
         config.bootstrap.relays_connections = self.relays_connections;
         config.sleep.after = self.sleep_after;
-        config.sleep.background_wake_ups = Self::BACKGROUND_WAKE_UPS;
+        config.sleep.background_wake_ups = self.background_wake_ups;
         config.bootstrap.kafka_endpoints =
             vec![v1::KafkaEndpoint { listener: "DEFAULT".to_owned(), address: format!("node-{id}:9092") }];
         config

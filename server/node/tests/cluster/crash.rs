@@ -19,6 +19,21 @@ async fn create_logs(cluster: &Cluster, logs: usize) -> Vec<String> {
     names
 }
 
+/// Gives each replica of the logs `names` an uncommitted entry, as a crash beside busy clients would.
+async fn mark_as_interrupted(cluster: &Cluster, names: &[String]) {
+    let mut replicas = Vec::new();
+    for name in names {
+        let (_, leader) = cluster.leader(name).await;
+        for (node, replica) in cluster.replicas(name).await {
+            cluster.catches_up(node, name, leader.range().end()).await;
+            replicas.push((node, replica.key()));
+        }
+    }
+    for (node, key) in replicas {
+        repeat_last_entry(cluster, node, key).await;
+    }
+}
+
 fn kill_all(cluster: &mut Cluster) {
     for node in cluster.ids() {
         cluster.kill(node);
@@ -70,19 +85,11 @@ async fn interrupted_logs_wake_up_no_faster_than_their_elections_end() {
     let mut cluster = Cluster::on_paused_clock(3).found().await;
     let names = create_logs(&cluster, LOGS).await;
     let mut former_terms = BTreeMap::new();
-    let mut replicas = Vec::new();
     for name in &names {
         let (_, leader) = cluster.leader(name).await;
         former_terms.insert(leader.key().group, leader.group().status().term);
-        for (node, replica) in cluster.replicas(name).await {
-            cluster.catches_up(node, name, leader.range().end()).await;
-            replicas.push((node, replica.key()));
-        }
     }
-    // An uncommitted entry marks a replica as interrupted.
-    for (node, key) in replicas {
-        repeat_last_entry(&cluster, node, key).await;
-    }
+    mark_as_interrupted(&cluster, &names).await;
     kill_all(&mut cluster);
     // Each message takes a moment, so that elections take longer than the starts of replicas.
     cluster.wires.limit(200_000);
@@ -109,6 +116,20 @@ async fn interrupted_logs_wake_up_no_faster_than_their_elections_end() {
     };
     cluster.within("all logs elect a leader", all_have_elected).await;
     assert!(most_without_election <= 3 * Cluster::BACKGROUND_WAKE_UPS, "{most_without_election} logs at once");
+}
+
+#[tokio::test(start_paused = true)]
+async fn interrupted_logs_all_recover_although_many_elections_at_once_would_time_out() {
+    const LOGS: usize = 150;
+    let mut cluster = Cluster::on_paused_clock(3).with_default_background_wake_ups().found().await;
+    let names = create_logs(&cluster, LOGS).await;
+    mark_as_interrupted(&cluster, &names).await;
+    kill_all(&mut cluster);
+    // Each vote has to queue behind the others. With 64 elections on each node, it comes too late.
+    cluster.wires.limit(12_000);
+    cluster.start_all().await;
+    cluster.all_ready().await;
+    no_replica_is_absent(&cluster).await;
 }
 
 #[tokio::test(start_paused = true)]
