@@ -10,9 +10,10 @@ use quipu_protocol::{DiskHold, point};
 use quipu_state::catalog::CatalogLog;
 use quipu_state::log::LogView;
 use quipu_storage::journal::ReplicaKey;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 
-use super::{Cause, Replicas};
+use super::election_permits::ElectionPermits;
+use super::{BackgroundPermits, Cause, Replicas};
 use crate::table::{NextCheck, SavedState, SleepId, Sleeper, SleepingRange};
 
 /// Time by which each sleeping replica lengthens the pause before a postponed check. This bounds
@@ -114,13 +115,15 @@ impl Replicas {
             return;
         }
         let limit = self.context.config().sleep.background_wake_ups;
-        let permits = Arc::new(Semaphore::new(limit));
+        let work_permits = Arc::new(Semaphore::new(limit));
+        let election_permits = ElectionPermits::new(limit);
         let clock = self.context.clock();
         let mut load_is_known_from = clock.monotonic();
         if self.context.identity().boot_count <= 1 {
             load_is_known_from += self.context.config().group.heartbeat * BEATS_TO_NOTICE_APPENDS;
         }
-        while let Some(permit) = self.background_permit(&permits).await
+        while let Ok(work) = Arc::clone(&work_permits).acquire_owned().await
+            && let election = election_permits.acquire().await
             && !self.leadership.is_leaving()
         {
             let next = self.table.lock().take_check(clock.monotonic());
@@ -128,16 +131,15 @@ impl Replicas {
                 NextCheck::Due(key, sleep) => {
                     let was_interrupted =
                         self.table.lock().sleeper(key.group).is_some_and(|sleeper| sleeper.was_interrupted);
-                    self.check(key, sleep, permit).await;
+                    self.check(key, sleep, BackgroundPermits { work, election }).await;
                     let is_woken = !self.table.lock().still_sleeps(key.group, sleep);
                     let now = clock.monotonic();
                     let wake_up = WakeUp {
                         was_interrupted,
-                        permits_in_use: limit - permits.available_permits(),
+                        permits_in_use: limit - work_permits.available_permits(),
                         is_node_busy: now < load_is_known_from || self.context.peers().copy_pace().is_busy(now),
                     };
-                    let usable = limit - self.wake_admission.background_reserve();
-                    if is_woken && wake_up.is_part_of_a_burst(usable) {
+                    if is_woken && wake_up.is_part_of_a_burst(election_permits.allowed()) {
                         self.rounds.yield_to_wake_ups();
                     }
                     if is_woken && let Some(pause) = wake_up.pause(limit) {
@@ -150,19 +152,12 @@ impl Replicas {
         }
     }
 
-    /// Takes one of `permits`, once the reserve is available besides it. Returns `None` only if they are closed.
-    async fn background_permit(&self, permits: &Arc<Semaphore>) -> Option<OwnedSemaphorePermit> {
-        let needed = u32::try_from(self.wake_admission.background_reserve() + 1).ok()?;
-        let mut with_reserve = Arc::clone(permits).acquire_many_owned(needed).await.ok()?;
-        with_reserve.split(1)
-    }
-
     /// Checks one replica.
     ///
     /// 1. Its saved state is loaded and [examined](Self::examine), without the lock of the table.
     /// 2. The table records the findings, so that reports and readers need not load that state.
     /// 3. [`decide`] lets the replica sleep on, schedules another check, or wakes it.
-    async fn check(self: &Arc<Self>, key: ReplicaKey, sleep: SleepId, permit: OwnedSemaphorePermit) {
+    async fn check(self: &Arc<Self>, key: ReplicaKey, sleep: SleepId, permits: BackgroundPermits) {
         let Some(log) = self.catalog.log(key.group) else { return };
         let view = self.load_view(key, &log).await;
         if let Some(view) = &view {
@@ -200,14 +195,14 @@ impl Replicas {
             Next::Wake { .. } if !can_elect => logs.schedule_check(key.group, timing.now + timing.retry_delay),
             Next::Wake { should_lead: false } if was_interrupted => {
                 drop(logs);
-                self.wake(key, sleep, Cause::Interruption { permit });
+                self.wake(key, sleep, Cause::Interruption { permits });
             }
             Next::Wake { should_lead } => {
                 drop(logs);
                 if should_lead {
                     point!("woken-for-retention");
                 }
-                self.wake(key, sleep, Cause::Work { permit, should_lead });
+                self.wake(key, sleep, Cause::Work { permits, should_lead });
             }
         }
     }

@@ -66,12 +66,13 @@ impl Replicas {
     /// Looks after a replica that has woken up, until it begins to fall asleep.
     pub(super) async fn run_until_idle(self: &Arc<Self>, replica: &LogReplica, cause: Cause) {
         let mut interruption_permit = None;
+        let is_background = matches!(cause, Cause::Interruption { .. } | Cause::Work { .. });
         let (work_permit, election_permit, should_lead) = match cause {
-            Cause::Interruption { permit } => {
-                interruption_permit = Some(permit);
-                (None, None, Some(false))
+            Cause::Interruption { permits } => {
+                interruption_permit = Some(permits.work);
+                (None, Some(permits.election), Some(false))
             }
-            Cause::Work { permit, should_lead } => (Some(permit), None, Some(should_lead)),
+            Cause::Work { permits, should_lead } => (Some(permits.work), Some(permits.election), Some(should_lead)),
             Cause::Request { permit } => (None, permit, Some(false)),
             Cause::Message { permit } => {
                 drop(permit);
@@ -79,32 +80,33 @@ impl Replicas {
             }
             Cause::NeverSleeps => (None, None, None),
         };
-        let is_background = work_permit.is_some() || interruption_permit.is_some();
         let hold_until_elected = async {
-            if election_permit.is_none() && !is_background {
-                return;
-            }
-            let clock = self.context.clock();
-            let timing = &self.context.config().group;
-            // A log without a majority must not keep the others asleep.
-            if is_background {
-                let election = clock.timeout(timing.election_max, self.live_leader_known(replica)).await;
-                self.wake_admission.note_background_election(election.is_ok());
-                return drop(interruption_permit);
-            }
-            let _ = clock.timeout(timing.election_max, replica.group().leader_known()).await;
             let Some(permit) = election_permit else { return };
-            if clock.monotonic().saturating_sub(replica.activity().started()) < timing.election_min {
-                self.wake_admission.end_in_time(permit);
+            if self.has_election_in_time(replica, is_background).await {
+                permit.end_in_time();
             } else {
-                self.wake_admission.end_slow(permit);
+                permit.end_slow();
             }
+            drop(interruption_permit);
         };
         tokio::select! {
             biased;
             () = self.wait_until_idle(replica, work_permit) => {}
             (never, ()) = join(self.find_leader(replica, should_lead), hold_until_elected) => match never {},
         }
+    }
+
+    /// Waits for the first election of `replica`, but at most for the longest election timeout: a log without a majority
+    /// must not keep the others asleep. Returns true if it was fast enough. For a client, that means within the shortest
+    /// election timeout.
+    async fn has_election_in_time(&self, replica: &LogReplica, is_background: bool) -> bool {
+        let clock = self.context.clock();
+        let timing = &self.context.config().group;
+        if is_background {
+            return clock.timeout(timing.election_max, self.live_leader_known(replica)).await.is_ok();
+        }
+        let _ = clock.timeout(timing.election_max, replica.group().leader_known()).await;
+        clock.monotonic().saturating_sub(replica.activity().started()) < timing.election_min
     }
 
     /// Waits until `replica`, which has just started, has a leader that runs. The leader that its saved vote names does

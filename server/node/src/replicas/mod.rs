@@ -23,6 +23,7 @@
 mod admission;
 mod beat;
 mod checks;
+mod election_permits;
 mod elections;
 mod followers;
 mod idle;
@@ -39,6 +40,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use admission::WakeAdmission;
+use election_permits::ElectionPermit;
 use quipu_formats::peer::Sleep;
 use quipu_protocol::Term;
 use quipu_protocol::environment::BoxFuture;
@@ -71,15 +73,15 @@ const START_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reason for the start of a replica.
 enum Cause {
-    /// A crash has left the replica with uncommitted entries. The permit of its check lasts only until the log has a
+    /// A crash has left the replica with uncommitted entries. Both permits of its check last only until the log has a
     /// leader, because the log's clients will probably keep it awake.
-    Interruption { permit: OwnedSemaphorePermit },
+    Interruption { permits: BackgroundPermits },
     /// The replica belongs to a coordinator, or the node keeps all logs awake.
     NeverSleeps,
     /// A client needs the replica.
     Request {
         /// Limits the number of elections for clients; `None` for a new log.
-        permit: Option<OwnedSemaphorePermit>,
+        permit: Option<ElectionPermit>,
     },
     /// Another replica has sent a message, and leads or is being elected.
     Message {
@@ -88,11 +90,18 @@ enum Cause {
     },
     /// A check has found work.
     Work {
-        /// Limits the number of replicas that are awake for background work.
-        permit: OwnedSemaphorePermit,
+        permits: BackgroundPermits,
         /// True if this replica should lead: a trim is due by its node's clock.
         should_lead: bool,
     },
+}
+
+/// The permits that a check passes on to the replica that it wakes.
+struct BackgroundPermits {
+    /// Limits the number of replicas that are awake for background work.
+    work: OwnedSemaphorePermit,
+    /// Limits the number of their elections. It ends with the election, so that slow work does not hold up the checks.
+    election: ElectionPermit,
 }
 
 /// Starts and stops the replicas in the table.
@@ -141,7 +150,7 @@ impl Replicas {
     }
 
     pub(crate) fn gauges(&self) -> impl Iterator<Item = Gauge> {
-        [self.rounds.gauge()].into_iter().chain(self.wake_admission.gauges(self.context.config()))
+        [self.rounds.gauge()].into_iter().chain(self.wake_admission.gauges())
     }
 
     /// The queue through which replicas ask for the reconciler.
