@@ -32,7 +32,11 @@ pub(crate) async fn status(cluster: &Arc<Cluster>) -> Result<v1::StatusResponse,
 /// majority of nodes that are up, the others are asked for their own view.
 pub(crate) async fn status_of_majority(cluster: &Arc<Cluster>) -> Result<v1::StatusResponse, CallError> {
     let first = status(cluster).await?;
-    if first.cluster_id == 0 || reaches_majority(&first) {
+    if first.cluster_id == 0 {
+        // Its list of nodes is empty, so that every check of all nodes would pass.
+        return Err(CallError::GivenUp(RequestError::NoCluster));
+    }
+    if reaches_majority(&first) {
         return Ok(first);
     }
     let ask = |node: &v1::NodeStatus| {

@@ -63,6 +63,12 @@ pub enum RequestError {
         /// cluster.
         maybe_done: bool,
     },
+    /// The node that has answered belongs to no cluster, so it knows neither nodes nor logs.
+    #[error(
+        "the node that answered has an empty data directory, and has not joined a cluster: name another node, or run \
+         `quipu doctor`"
+    )]
+    NoCluster,
     /// A response violates the protocol.
     #[error("{address} violated the protocol: {violation}")]
     Protocol {
@@ -76,7 +82,7 @@ pub enum RequestError {
 impl RequestError {
     /// True if the same call may succeed later.
     pub const fn is_retryable(&self) -> bool {
-        matches!(self, Self::Unavailable { .. })
+        matches!(self, Self::Unavailable { .. } | Self::NoCluster)
     }
 
     /// True if it is certain that nothing was changed.
@@ -86,6 +92,7 @@ impl RequestError {
             | Self::Refused { maybe_done, .. }
             | Self::Denied { maybe_done, .. }
             | Self::ClusterMismatch { maybe_done, .. } => !*maybe_done,
+            Self::NoCluster => true,
             Self::Protocol { .. } => false,
         }
     }

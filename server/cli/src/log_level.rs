@@ -40,7 +40,7 @@ struct Changed {
 
 pub(crate) async fn run(arguments: &LogLevelArguments, client: &Client) -> Result<(), Failure> {
     // The status also gives the client the nodes' addresses, which it needs to reach each of them.
-    let status = crate::status::of_cluster(client).await?;
+    let status = client.status().await?;
     let nodes: Vec<NodeId> = status.nodes.iter().map(|node| node.id).collect();
     let is_down = |id: NodeId| status.nodes.iter().any(|node| node.id == id && node.state == NodeState::Down);
     let chosen = arguments.node.map(NodeId::new);

@@ -281,7 +281,7 @@ pub(crate) async fn run(number: u64, host: Host, addresses: Vec<String>, plan: C
     }
     if shared.contact_first {
         // A node answers before it has a cluster.
-        while !context.client.status().await.is_ok_and(|status| status.cluster.get() != 0) {
+        while context.client.status().await.is_err() {
             context.pause(100).await;
         }
     }

@@ -11,7 +11,7 @@ use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use quipu_sdk::{
     Client, ClusterStatus, ConsumerGroupSummary, Environment, GroupProblems, GroupSummary, InspectedNode, LogContent,
-    LogId, LogQuery, LogSelection, LogSummary, NodeId, NodePlacement, NodeState, NodeStatus, Timestamp,
+    LogId, LogQuery, LogSelection, LogSummary, NodeId, NodePlacement, NodeState, NodeStatus, RequestError, Timestamp,
     TransactionDescription, UserDescription,
 };
 use tokio::io::AsyncReadExt as _;
@@ -154,7 +154,11 @@ impl Survey {
 
     /// Requests the status, and then at once all parts that the cluster can answer in that status.
     async fn gather(client: &Client, environment: &Environment, site: &Site, scope: &Scope) -> Result<Self, Failure> {
-        let status = client.status().await?;
+        let status = match client.status().await {
+            // That is a finding, and no failure of the survey.
+            Err(RequestError::NoCluster) => ClusterStatus::default(),
+            status => status?,
+        };
         let parts = &Parts { scope, environment, unchecked: Mutex::default() };
         let (down, up): (Vec<_>, Vec<_>) = status.nodes.iter().partition(|node| node.state == NodeState::Down);
         let unavailable: BTreeSet<_> =

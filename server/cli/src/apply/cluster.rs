@@ -62,7 +62,7 @@ impl Cluster {
         definitions.topic_defaults = Some(set_defaults.map(|default| (default.name, default.value)).collect());
         definitions.node_policy = Some(client.placement().describe(None).await?.policy);
 
-        let has_tls = crate::status::of_cluster(client).await?.nodes.iter().any(|node| node.security.is_some());
+        let has_tls = client.status().await?.nodes.iter().any(|node| node.security.is_some());
         if has_tls {
             cluster.read_access(client, audit_log).await.map_err(Failure::from_access_query)?;
         }

@@ -136,7 +136,7 @@ async fn check_has_not_vanished(backups: &Backups, store: &str, client: &Client)
         return Ok(());
     }
     let store = reported_name(store);
-    let nodes = crate::status::of_cluster(client).await?.nodes;
+    let nodes = client.status().await?.nodes;
     let Some(node) = nodes.iter().find(|node| node.state != NodeState::Down) else { return Ok(()) };
     // A user who may not read the reports has not made any.
     let Ok(facts) = client.inspect_node(node.id).await else { return Ok(()) };

@@ -84,7 +84,7 @@ async fn wait_until_unused(
     let clock = &environment.clock;
     let deadline = clock.monotonic() + RENEWAL_TIMEOUT;
     loop {
-        let status = crate::status::of_cluster(client).await?;
+        let status = client.status().await?;
         let failure = match status.nodes.iter().find_map(|node| possible_use(node, key, subject)) {
             Some(obstacle) => Failure::Refused(format!(
                 "{obstacle}; nothing was revoked. First let it run with a new certificate from `quipu certs node`. Or \

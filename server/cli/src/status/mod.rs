@@ -69,7 +69,7 @@ pub(crate) async fn run(
     client: &Client,
     environment: &Environment,
 ) -> Result<(), Failure> {
-    let status = of_cluster(client).await?;
+    let status = client.status().await?;
     if arguments.json {
         output::print_json(&to_json(&status))?;
     } else {
@@ -81,18 +81,6 @@ pub(crate) async fn run(
         return Err(Failure::Refused(format!("{reason_not_to_stop}: stop no other node")));
     }
     Ok(())
-}
-
-/// Requests the status. Fails if the node that answers has no cluster: it lists no nodes, so that every check of all
-/// nodes would pass.
-pub(crate) async fn of_cluster(client: &Client) -> Result<ClusterStatus, Failure> {
-    let status = client.status().await?;
-    if status.cluster.get() == 0 {
-        let message = "the node that answered has an empty data directory, and has not joined a cluster: name another \
-            node in --bootstrap, or run `quipu doctor`";
-        return Err(Failure::Unavailable(message.to_owned()));
-    }
-    Ok(status)
 }
 
 fn print(arguments: &StatusArguments, status: &ClusterStatus, environment: &Environment) -> Result<(), Failure> {
