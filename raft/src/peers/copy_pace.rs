@@ -24,6 +24,32 @@ const MAX_CREDIT: Duration = Duration::from_millis(2);
 /// about as much CPU time as copying this many further bytes.
 const ENTRY_COST_BYTES: u64 = 4 << 10;
 
+/// Growth of a log, in bytes, by which its copy has to lag before it is read as fast as for a voter. A slowly growing log
+/// earns a little credit during each wait, and a full read for that would delay appends by many milliseconds.
+const FAR_LAG_BYTES: u64 = 4 << 20;
+
+/// The growth of a log during one copy. It is free, so that a copy ends at any rate limit.
+#[derive(Default)]
+pub(crate) struct CopyCredit {
+    /// Size of the log up to which its growth is spent; `None` before the first part of the copy.
+    spent_until: Option<u64>,
+}
+
+impl CopyCredit {
+    /// Returns the part of `bytes` that is not charged to the rate limit. The log now has `log_bytes`.
+    pub(crate) fn take(&mut self, log_bytes: u64, bytes: u64) -> u64 {
+        let spent_until = self.spent_until.get_or_insert(log_bytes);
+        let credit = log_bytes.saturating_sub(*spent_until).min(bytes);
+        *spent_until += credit;
+        credit
+    }
+
+    /// Returns true if the log, which now has `log_bytes`, has grown much faster than it was copied.
+    pub(crate) fn lags_far(&self, log_bytes: u64) -> bool {
+        self.spent_until.is_some_and(|spent_until| log_bytes.saturating_sub(spent_until) >= FAR_LAG_BYTES)
+    }
+}
+
 /// A part of a copy.
 #[derive(Clone, Copy, Debug)]
 pub struct CopiedPart {
@@ -165,6 +191,23 @@ mod tests {
         };
         assert_eq!(wait_after_entry(Some(ENTRY_COST_BYTES), None), SECOND);
         assert_eq!(wait_after_entry(None, Some(ENTRY_COST_BYTES)), 2 * SECOND);
+    }
+
+    #[test]
+    fn growth_is_free_but_only_much_of_it_speeds_a_copy_up() {
+        const PART_BYTES: u64 = 64 << 10;
+        let mut credit = CopyCredit::default();
+        let mut log_bytes = 1 << 30;
+        assert_eq!(credit.take(log_bytes, PART_BYTES), 0);
+
+        log_bytes += 2 * PART_BYTES;
+        assert_eq!(credit.take(log_bytes, PART_BYTES), PART_BYTES);
+        assert!(!credit.lags_far(log_bytes));
+
+        log_bytes += FAR_LAG_BYTES;
+        assert!(credit.lags_far(log_bytes));
+        assert_eq!(credit.take(log_bytes, 2 * FAR_LAG_BYTES), FAR_LAG_BYTES + PART_BYTES);
+        assert!(!credit.lags_far(log_bytes));
     }
 
     #[test]

@@ -30,7 +30,7 @@ use super::matched::{AppendReply, Matched};
 use crate::log_store::CopyRead;
 use crate::peers::Peers;
 use crate::peers::bounds::{FIRST_BACKOFF, MAX_BACKOFF, payload_bytes};
-use crate::peers::copy_pace::CopiedPart;
+use crate::peers::copy_pace::{CopiedPart, CopyCredit};
 use crate::peers::framing::StreamKind;
 use crate::peers::framing::buffers::Buffers;
 use crate::peers::framing::convert::{self, RaftSnapshot};
@@ -89,7 +89,7 @@ impl GroupNetwork {
             echo: Arc::default(),
             is_peer_busy: Arc::default(),
             is_unread: Arc::default(),
-            credited_bytes: Mutex::default(),
+            credit: Mutex::default(),
         }
     }
 }
@@ -124,8 +124,8 @@ pub struct ReplicaLink {
     is_peer_busy: Arc<AtomicBool>,
     /// True if the last answer has reported that nobody reads the follower.
     is_unread: Arc<AtomicBool>,
-    /// Size of the log up to which its growth was credited to the copy for a learner.
-    credited_bytes: Mutex<Option<u64>>,
+    /// Growth of the log during the copy for a learner.
+    credit: Mutex<CopyCredit>,
 }
 
 /// Requests whose order is kept on a stream.
@@ -211,8 +211,8 @@ impl ReplicaLink {
         }
     }
 
-    /// Returns `request` once the [pace of copies](crate::peers::copy_pace) allows it. If the copy is ahead of the log's
-    /// growth, its next read also yields the disk to commits, and is short while either node is busy.
+    /// Returns `request` once the [pace of copies](crate::peers::copy_pace) allows it. Unless the copy lags far behind the
+    /// log's growth, its next read also yields the disk to commits, and is short while either node is busy.
     async fn paced(&self, request: AppendEntriesRequest<TypeConfig>) -> AppendEntriesRequest<TypeConfig> {
         let appended_bytes = || self.peers.registry().get(self.group)?.endpoint.bytes_for_learner(self.to);
         let is_committed = request.entries.first().is_some_and(|first| Some(first.log_id) <= request.leader_commit);
@@ -221,7 +221,7 @@ impl ReplicaLink {
         }
         let Some(log_bytes) = appended_bytes() else { return request };
         let bytes = request.entries.iter().map(payload_bytes).sum::<usize>() as u64;
-        let charged_bytes = bytes - self.take_credit(log_bytes, bytes);
+        let charged_bytes = bytes - self.credit.lock().take(log_bytes, bytes);
         let is_peer_busy = || {
             // The wait ends once the follower is no longer a learner of this leader.
             let must_wait = appended_bytes().is_some() && charged_bytes > 0;
@@ -231,27 +231,20 @@ impl ReplicaLink {
         // Entries that the log's growth pays for are free, too.
         let entries = (request.entries.len() as u64 * charged_bytes).checked_div(bytes).unwrap_or(0);
         self.peers.copy_pace().admit(clock, CopiedPart { bytes: charged_bytes, entries }, is_peer_busy).await;
-        if charged_bytes > 0
+        if charged_bytes > 0 {
+            self.peers.copy_pace().record_copy(self.node, clock.monotonic());
+        }
+        let lags_far = self.credit.lock().lags_far(log_bytes);
+        if !lags_far
             && let Some(last) = request.entries.last()
             && let Some(local) = self.peers.registry().get(self.group)
         {
-            self.peers.copy_pace().record_copy(self.node, clock.monotonic());
             let is_busy =
                 self.is_peer_busy.load(Ordering::Relaxed) || self.peers.copy_pace().is_busy(clock.monotonic());
             let read = if is_busy { CopyRead::Short } else { CopyRead::Full };
             local.endpoint.expect_copy_from(last.log_id.index + 1, read);
         }
         request
-    }
-
-    /// Returns the part of `bytes` that is not charged to the rate limit. The log, which now has `log_bytes`, may
-    /// have grown during its copy. That growth is free, so that a copy ends at any rate limit.
-    fn take_credit(&self, log_bytes: u64, bytes: u64) -> u64 {
-        let mut credited = self.credited_bytes.lock();
-        let credited = credited.get_or_insert(log_bytes);
-        let credit = log_bytes.saturating_sub(*credited).min(bytes);
-        *credited += credit;
-        credit
     }
 
     /// Progress of this leader, which a heartbeat reports in addition to openraft's content.
