@@ -27,10 +27,11 @@ const MIN_SLEEP_WITHOUT_SPACE: Duration = Duration::from_secs(60);
 /// While clients append, only this fraction (1/16) of the permitted background wake-ups runs without pauses.
 const BUSY_SHARE: usize = 16;
 /// Pause after each further wake-up, for each replica beyond that share. So few copies run at a time, and each ends
-/// soon. A hard limit instead would let a few slow copies keep all other logs waiting.
-const BUSY_PAUSE: Duration = Duration::from_millis(50);
+/// soon. The pause ends early when any replica has done its work. A hard limit instead would let a few slow copies keep
+/// all other logs waiting.
+const BUSY_PAUSE: Duration = Duration::from_millis(200);
 /// Longest pause after a wake-up.
-const MAX_BUSY_PAUSE: Duration = Duration::from_millis(250);
+const MAX_BUSY_PAUSE: Duration = Duration::from_secs(4);
 
 /// Number of heartbeat intervals for which a node with a new disk counts as busy. Only then have the heartbeats of
 /// its leaders shown which logs grow.
@@ -143,7 +144,8 @@ impl Replicas {
                         self.rounds.yield_to_wake_ups();
                     }
                     if is_woken && let Some(pause) = wake_up.pause(limit) {
-                        clock.sleep(pause).await;
+                        let one_more = u32::try_from(work_permits.available_permits() + 1).unwrap_or(u32::MAX);
+                        drop(clock.timeout(pause, work_permits.acquire_many(one_more)).await);
                     }
                 }
                 NextCheck::After(left) => drop(clock.timeout(left, self.table.earlier_check()).await),
