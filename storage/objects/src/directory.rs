@@ -19,6 +19,10 @@ use crate::bucket::{Bucket, MAX_OBJECT_BYTES, Pending};
 /// Maximum number of threads that wait for the file system, which may hang.
 const MAX_THREADS: usize = 16;
 
+/// Number of bytes of an object that are synced at a time. The directory may share its disk with a journal, whose commits
+/// wait for all that is being synced.
+const SYNC_STEP_BYTES: usize = 512 << 10;
+
 pub(crate) struct Directory {
     root: PathBuf,
     environment: Environment,
@@ -104,7 +108,12 @@ impl Bucket for Directory {
 
 /// Gives `file` its content, and then moves it from `unfinished` to `path`.
 fn write_and_rename(file: &mut File, data: &[u8], unfinished: &Path, path: &Path) -> io::Result<()> {
-    file.write_all(data)?;
+    for (number, step) in data.chunks(SYNC_STEP_BYTES).enumerate() {
+        if number > 0 {
+            file.sync_data()?;
+        }
+        file.write_all(step)?;
+    }
     file.sync_all()?;
     fs::rename(unfinished, path)
 }
@@ -118,5 +127,20 @@ fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         result => result.map(Some),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn object_of_several_steps_is_written_whole() {
+        let directory = tempfile::tempdir().unwrap();
+        let unfinished = directory.path().join("object~1");
+        let path = directory.path().join("object");
+        let data: Vec<u8> = (0..=250).cycle().take(2 * SYNC_STEP_BYTES + 1).collect();
+        write_and_rename(&mut File::create(&unfinished).unwrap(), &data, &unfinished, &path).unwrap();
+        assert!(fs::read(path).unwrap() == data);
     }
 }

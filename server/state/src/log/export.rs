@@ -15,8 +15,9 @@ use crate::cut::{self, AtCut};
 /// Size of the batches in one answer.
 const PAGE_BYTES: u64 = 1 << 20;
 
-/// Number of rows after which a request for times returns.
-const PAGE_ROWS: usize = 4_096;
+/// Number of rows after which a request for times returns. Reading them takes about as long as an append, which may have
+/// to wait for the thread meanwhile.
+const PAGE_ROWS: usize = 256;
 
 impl LogView {
     /// The state that a backup keeps beside the records. `earlier` is the decoded
