@@ -15,6 +15,12 @@ use super::permit::{LogRef, Permit};
 use super::{consumer_groups, error_mapping};
 use crate::security::Need;
 
+/// Number of rows after which a request for times returns. Large pages save round trips to a distant cluster.
+const TIMES_PAGE_ROWS: usize = 4_096;
+/// Number of those rows while clients append. Reading them takes about as long as an append, which may have to wait for
+/// the thread meanwhile.
+const BUSY_TIMES_PAGE_ROWS: usize = 256;
+
 /// Maximum size of the imported state of a log, which becomes one entry.
 const MAX_STATE_BYTES: usize = 3 << 20;
 
@@ -158,7 +164,8 @@ pub(super) async fn export_times(
 ) -> Result<v1::ExportTimesResponse, v1::Error> {
     let log = open_even_if_restoring(permit, request.log_id).await?;
     let from = Offset::new(request.from);
-    let spans = log.view().export_times(from..Offset::new(request.end));
+    let page_rows = if permit.node().is_busy() { BUSY_TIMES_PAGE_ROWS } else { TIMES_PAGE_ROWS };
+    let spans = log.view().export_times(from..Offset::new(request.end), page_rows);
     let spans = spans.map_err(|error| error_mapping::of_read(permit.node().id(), from, error))?;
     Ok(v1::ExportTimesResponse { spans })
 }

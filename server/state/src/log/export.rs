@@ -15,10 +15,6 @@ use crate::cut::{self, AtCut};
 /// Size of the batches in one answer.
 const PAGE_BYTES: u64 = 1 << 20;
 
-/// Number of rows after which a request for times returns. Reading them takes about as long as an append, which may have
-/// to wait for the thread meanwhile.
-const PAGE_ROWS: usize = 256;
-
 impl LogView {
     /// The state that a backup keeps beside the records. `earlier` is the decoded
     /// [`earlier_state`](v1::ExportLogRequest::earlier_state).
@@ -129,17 +125,18 @@ impl LogView {
     }
 
     /// Returns the times at which records were appended, as spans that begin at the start of `offsets`. The result is
-    /// one page, so it may end before `offsets` does. It has at least one span unless `offsets` is empty.
+    /// one page of about `page_rows` rows, so it may end before `offsets` does. It has at least one span unless `offsets`
+    /// is empty or `page_rows` is 0.
     ///
     /// # Errors
     /// If this replica has not applied these offsets yet, or cannot read their rows.
-    pub fn export_times(&self, mut offsets: Range<Offset>) -> Result<Vec<AppendTimes>, ReadError> {
+    pub fn export_times(&self, mut offsets: Range<Offset>, page_rows: usize) -> Result<Vec<AppendTimes>, ReadError> {
         self.check_has_reached(offsets.end)?;
         let mut spans = self.times_before_journal();
         spans.retain(|span| span.end > offsets.start.get());
         offsets.start = spans.last().map_or(offsets.start, |last| Offset::new(last.end));
         let mut examined = 0;
-        while !offsets.is_empty() && examined < PAGE_ROWS {
+        while !offsets.is_empty() && examined < page_rows {
             let rows = match read::rows_from(&self.state, &*self.kv, offsets.start) {
                 Ok((_, rows)) => rows,
                 Err(ReadError::OutOfRange { .. }) => return Err(ReadError::unavailable("the log is being trimmed")),
