@@ -146,7 +146,7 @@ impl Client {
     }
 
     /// Returns the nodes and the number of logs, as a node of the majority sees them. Only if none of these answers, it
-    /// is the view of a node that is cut off. Fails with [`RequestError::NoCluster`] if an empty node answers.
+    /// is the view of a node that is cut off. Fails with [`RequestError::NoCluster`] if only empty nodes answer.
     pub async fn status(&self) -> Result<ClusterStatus, RequestError> {
         let answer = status_of_majority(&self.cluster).await.map_err(CallError::into_request_error)?;
         Ok(FromMessage::of(answer))

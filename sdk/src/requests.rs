@@ -9,6 +9,7 @@ use quipu_protocol::v1::cluster_client::ClusterClient;
 use quipu_protocol::v1::node_status::State;
 use quipu_protocol::v1::records_client::RecordsClient;
 use quipu_protocol::{LogName, NodeId, Offset, OffsetRange, Timestamp, v1};
+use tonic::Status;
 
 use crate::cluster::{CallError, Cluster, NodeResponse, Target};
 use crate::wire::{FromMessage, TryFromMessage};
@@ -18,8 +19,16 @@ use crate::{Consistency, OffsetAt, RequestError, Staleness};
 const SECOND_OPINION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Requests the status of all nodes, and caches their addresses.
+///
+/// A node with an empty data directory knows no nodes. Its answer counts only as long as no other has named a cluster.
 pub(crate) async fn status(cluster: &Arc<Cluster>) -> Result<v1::StatusResponse, CallError> {
-    let call = |channel| async { ClusterClient::new(channel).status(v1::StatusRequest::default()).await };
+    let call = |channel| async {
+        let response = ClusterClient::new(channel).status(v1::StatusRequest::default()).await?;
+        if response.get_ref().cluster_id == 0 && cluster.id().is_some() {
+            return Err(Status::unavailable("the node has an empty data directory, and has not joined a cluster"));
+        }
+        Ok(response)
+    };
     let answer = cluster.call(Target::Any, call).await?;
     let learned = cluster.on_status(&answer.address, &answer.value);
     learned.map_err(|mismatch| CallError::GivenUp(mismatch.into()))?;

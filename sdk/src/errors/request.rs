@@ -63,9 +63,9 @@ pub enum RequestError {
         /// cluster.
         maybe_done: bool,
     },
-    /// The node that has answered belongs to no cluster, so it knows neither nodes nor logs.
+    /// The bootstrap nodes that have answered belong to no cluster, so they know neither nodes nor logs.
     #[error(
-        "the node that answered has an empty data directory, and has not joined a cluster: name another node, or run \
+        "each node that answered has an empty data directory, and has not joined a cluster: name another node, or run \
          `quipu doctor`"
     )]
     NoCluster,

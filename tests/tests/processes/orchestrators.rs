@@ -42,6 +42,10 @@ async fn start_with_a_wrong_mount_gives_up_no_log() {
     answers(&cluster, node, "/healthz", 200, "").await;
     answers(&cluster, node, "/may-stop", 200, "yes").await;
     doctor_finds(&cluster, &format!("[empty-directory:{}]", node.id())).await;
+    // A client asks the nodes in turn. The empty one must not answer for the cluster.
+    for _ in 0..12 {
+        assert_eq!(cluster.client().status().await.expect("a status").nodes.len(), 3);
+    }
 
     fs::rename(volume, node.kill().erase_data().data_directory()).expect("is moved");
     node.start().serves().await;
