@@ -19,8 +19,9 @@ use crate::harness::{CommonArguments, Stopwatch, quipu, wait_until, wait_until_a
 
 /// Number of logs that are resynced at a time. A backup copies as many.
 const RESYNCS_AT_ONCE: usize = 8;
-/// Pause between two checks of a new disk's readiness.
-const READINESS_INTERVAL: Duration = Duration::from_millis(20);
+/// Pause between two checks of a new disk's readiness. Each check takes a connection and CPU time on both sides, so
+/// frequent ones would themselves delay the busy log.
+const READINESS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Measure how fast old records are read from slow disks, and how much that delays appends.
 ///
