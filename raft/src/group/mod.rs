@@ -62,7 +62,7 @@ use quipu_storage::journal::{EntryId, Journal, ReplicaKey};
 use quipu_storage::{Kv, KvError};
 use tokio::sync::{Notify, watch};
 
-use crate::log_store::{LogStore, NextCopied};
+use crate::log_store::{Copies, LogStore};
 use crate::machine::{CompactionPoint, Machine, MachineStore, Raft, Shared};
 use crate::runtime::scope;
 use crate::traces::Traces;
@@ -128,7 +128,7 @@ struct Inner<M: Machine> {
     lease: lease::Lease,
     readers: Readers,
     spare: Arc<SpareFollower>,
-    next_copied: NextCopied,
+    copies: Copies,
     /// Cached progress and claims, for the node's heartbeats.
     seen: claims::Seen,
     leader_node: Mutex<pacing::LeaderNode>,
@@ -177,7 +177,7 @@ impl<M: Machine> Group<M> {
         let log_store = log_store.traced(Traces::of(key, environment)).gated(Arc::clone(&spare) as _);
         let slow_votes = Arc::new(SlowVotes::new(Arc::clone(&environment.clock), options.control_deadline()));
         let log_store = log_store.with_vote_watcher(Arc::clone(&slow_votes) as _);
-        let next_copied = log_store.next_copied();
+        let copies = log_store.copies();
         let shared = Shared::open(&log_store, machine, kv, options.save_state_bytes).await?;
         let store = MachineStore::of(Arc::clone(&shared));
         let worker = store.dropped();
@@ -225,7 +225,7 @@ impl<M: Machine> Group<M> {
             lease: lease::Lease::default(),
             readers: Readers::default(),
             spare,
-            next_copied,
+            copies,
             seen: claims::Seen::default(),
             leader_node: Mutex::default(),
             transfer: Mutex::default(),
@@ -254,9 +254,9 @@ impl<M: Machine> Group<M> {
         scope(&self.inner.environment, future)
     }
 
-    /// Index at which this replica, as a leader, continues its copy to a learner.
-    pub(crate) fn next_copied(&self) -> &NextCopied {
-        &self.inner.next_copied
+    /// The growth of this replica's log, and the next read of its copies to learners.
+    pub(crate) fn copies(&self) -> &Copies {
+        &self.inner.copies
     }
 
     /// Recent and waiting readers of this replica.

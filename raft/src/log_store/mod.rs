@@ -4,7 +4,7 @@
 //! thread that committed them. Votes, truncations and purges wait for stable storage. The journal
 //! preserves the order of all four.
 
-mod next_copied;
+mod copies;
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
@@ -31,8 +31,8 @@ use crate::term_ends;
 use crate::traces::Traces;
 use crate::types::{self, Entry, RaftLogId, TypeConfig, Vote, entry};
 
-pub use next_copied::CopyRead;
-pub(crate) use next_copied::NextCopied;
+pub(crate) use copies::Copies;
+pub use copies::CopyRead;
 
 /// Size limit of a short read for a follower, in bytes. Reading and sending that much takes about as long as an append.
 const SHORT_READ_BYTES: u64 = 64 << 10;
@@ -52,7 +52,7 @@ pub struct LogStore {
     /// May delay the reports of fsyncs to openraft.
     gate: Option<Arc<dyn FlushGate>>,
     vote_watcher: Option<Arc<dyn VoteWatcher>>,
-    next_copied: NextCopied,
+    copies: Copies,
     /// Index after the last entry that this clone has read for a follower.
     next_sent: Option<u64>,
     ahead: ReadAhead,
@@ -103,7 +103,7 @@ impl LogStore {
             traces: None,
             gate: None,
             vote_watcher: None,
-            next_copied: NextCopied::default(),
+            copies: Copies::default(),
             next_sent: None,
             ahead: ReadAhead::default(),
         }
@@ -126,8 +126,8 @@ impl LogStore {
         self.traces.as_ref()
     }
 
-    pub(crate) fn next_copied(&self) -> NextCopied {
-        self.next_copied.clone()
+    pub(crate) fn copies(&self) -> Copies {
+        self.copies.clone()
     }
 
     pub(crate) fn key(&self) -> ReplicaKey {
@@ -389,7 +389,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
             let purged = self.journal.replica(self.key).and_then(|state| state.purged);
             purged.is_some_and(|purged| start <= purged.index.get())
         };
-        let copy = self.next_copied.read_from(start);
+        let copy = self.copies.read_from(start);
         let is_short = copy == Some(CopyRead::Short) || self.next_sent != Some(start);
         let max_bytes = if is_short { self.read_bytes.min(SHORT_READ_BYTES) } else { self.read_bytes };
         let method: ReadMethod = if copy.is_some() {
@@ -518,6 +518,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         for entry in entries.iter().filter(|entry| matches!(entry.payload, EntryPayload::Membership(_))) {
             replica_point!("membership-appended", self.key, Some(types::entry_id(&entry.log_id)));
         }
+        self.copies.on_append(&entries);
         let traced = self.traces.clone().map(|traces| TracedEntries::of(traces, &entries));
         let entries: Vec<_> = entries.into_iter().map(entry::to_stored).collect();
         let durable = Arc::clone(&self.durable);

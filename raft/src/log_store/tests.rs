@@ -74,7 +74,7 @@ async fn entries_that_may_be_replaced_are_not_read_ahead() {
 #[tokio::test]
 async fn only_the_announced_read_of_a_copy_waits_behind_the_reads_of_clients() {
     let (store, disk) = cold_store(ENTRIES - 1).await;
-    store.next_copied().set(100, CopyRead::Full);
+    store.copies().expect_read(100, CopyRead::Full);
     disk.hold();
     for _ in 0..10 {
         store.journal().read_for_client(KEY, Index::new(0)..Index::new(1), 1, Box::new(drop));
@@ -99,8 +99,8 @@ async fn reads_for_a_follower_are_short_at_first_and_beside_appends() {
     done(|done| store.journal().append(KEY, (ENTRIES..end).map(large).collect(), done)).await.unwrap();
 
     assert_eq!(store.limited_get_log_entries(ENTRIES, end).await.unwrap().len(), 2);
-    store.next_copied().set(ENTRIES + 2, CopyRead::Short);
+    store.copies().expect_read(ENTRIES + 2, CopyRead::Short);
     assert_eq!(store.limited_get_log_entries(ENTRIES + 2, end).await.unwrap().len(), 2);
-    store.next_copied().set(ENTRIES + 4, CopyRead::Full);
+    store.copies().expect_read(ENTRIES + 4, CopyRead::Full);
     assert!(store.limited_get_log_entries(ENTRIES + 4, end).await.unwrap().len() > 10);
 }

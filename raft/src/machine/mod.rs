@@ -76,6 +76,9 @@ pub trait Machine: Sized + Send + Sync + 'static {
     /// Position of this machine's snapshots.
     const COMPACTION_POINT: CompactionPoint;
 
+    /// True if the rate limits of copies apply to the group's new replicas. Only logs are large enough to need them.
+    const PACES_COPIES: bool = false;
+
     /// Creates the initial state of the same group. It includes the settings that the group was
     /// created with, which are not part of a snapshot.
     fn blank(&self) -> Self;
@@ -105,11 +108,6 @@ pub trait Machine: Sized + Send + Sync + 'static {
     /// Called once the snapshot and the rows as of `applied` are saved in Kv.
     fn saved(&mut self, applied: EntryId) {
         let _ = applied;
-    }
-
-    /// Bytes of all records that were ever appended; `None` for a state without records.
-    fn appended_bytes(&self) -> Option<u64> {
-        None
     }
 
     /// Progress of the state, to compare it with that of another replica. It never decreases. For

@@ -2,10 +2,6 @@
 
 use std::time::Duration;
 
-use openraft::{EntryPayload, RaftTypeConfig};
-
-use crate::types::TypeConfig;
-
 /// Largest part of a request or reply that travels in one message, in bytes.
 pub(crate) const PIECE_BYTES: usize = 256 << 10;
 
@@ -41,14 +37,6 @@ pub(crate) const MAX_APPENDS_IN_FLIGHT: usize = 64;
 /// Largest total size of the appends of one group that are in flight to one replica, in bytes. A single larger
 /// append is sent by itself.
 pub const MAX_APPEND_BYTES_IN_FLIGHT: usize = 8 << 20;
-
-/// Size of an entry for [`MAX_APPEND_BYTES_IN_FLIGHT`], in bytes.
-pub(crate) fn payload_bytes(entry: &<TypeConfig as RaftTypeConfig>::Entry) -> usize {
-    match &entry.payload {
-        EntryPayload::Normal(command) => command.length(),
-        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
-    }
-}
 
 /// Largest number of pieces in a bundle, which is passed to a connection at once.
 pub(crate) const MAX_BUNDLE_PIECES: usize = 1024;

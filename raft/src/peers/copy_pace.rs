@@ -12,6 +12,7 @@ use quipu_protocol::environment::Clock;
 use quipu_protocol::{NodeId, point};
 
 use crate::RateLimiter;
+use crate::types::Volume;
 
 /// A node is busy for this long after an append of a client.
 const BUSY_FOR: Duration = Duration::from_secs(1);
@@ -29,34 +30,31 @@ const ENTRY_COST_BYTES: u64 = 4 << 10;
 const FAR_LAG_BYTES: u64 = 4 << 20;
 
 /// The growth of a log during one copy. It is free, so that a copy ends at any rate limit.
+///
+/// Credit is earned and spent in the same units. So the whole copy is charged at most the volume that the learner lacked
+/// at its beginning, whatever the entries contain.
 #[derive(Default)]
 pub(crate) struct CopyCredit {
-    /// Size of the log up to which its growth is spent; `None` before the first part of the copy.
-    spent_until: Option<u64>,
+    /// The part of the log's growth that is spent, or that happened before the copy; `None` before its first part.
+    used: Option<Volume>,
 }
 
 impl CopyCredit {
-    /// Returns the part of `bytes` that is not charged to the rate limit. The log now has `log_bytes`.
-    pub(crate) fn take(&mut self, log_bytes: u64, bytes: u64) -> u64 {
-        let spent_until = self.spent_until.get_or_insert(log_bytes);
-        let credit = log_bytes.saturating_sub(*spent_until).min(bytes);
-        *spent_until += credit;
-        credit
+    /// Spends credit on `part`, and returns the rest of that part, which the rate limits have to allow. `growth` is all
+    /// that has been appended to the log so far.
+    pub(crate) fn spend(&mut self, growth: Volume, part: Volume) -> Volume {
+        let used = self.used.get_or_insert(growth);
+        let unspent = growth.saturating_sub(*used);
+        let charged = part.saturating_sub(unspent);
+        *used += part.saturating_sub(charged);
+        charged
     }
 
-    /// Returns true if the log, which now has `log_bytes`, has grown much faster than it was copied.
-    pub(crate) fn lags_far(&self, log_bytes: u64) -> bool {
-        self.spent_until.is_some_and(|spent_until| log_bytes.saturating_sub(spent_until) >= FAR_LAG_BYTES)
+    /// Returns true if the log has grown much faster than it was copied, in bytes and in entries.
+    pub(crate) fn lags_far(&self, growth: Volume) -> bool {
+        let unspent = growth.saturating_sub(self.used.unwrap_or(growth));
+        unspent.bytes >= FAR_LAG_BYTES && unspent.entries > 0
     }
-}
-
-/// A part of a copy.
-#[derive(Clone, Copy, Debug)]
-pub struct CopiedPart {
-    /// Its size in bytes.
-    pub bytes: u64,
-    /// Number of its entries; 0 for a chunk.
-    pub entries: u64,
 }
 
 /// Rate limits that all copies of a node share.
@@ -129,7 +127,7 @@ impl CopyPace {
 
     /// Waits until `part` may be copied. `is_peer_busy` reports if the receiving node is busy. It returns `None`
     /// to end the wait without a charge.
-    pub async fn admit(&self, clock: &dyn Clock, part: CopiedPart, is_peer_busy: impl Fn() -> Option<bool>) {
+    pub async fn admit(&self, clock: &dyn Clock, part: Volume, is_peer_busy: impl Fn() -> Option<bool>) {
         while let Some(is_busy) = is_peer_busy() {
             let Err(wait) = self.charge(clock.monotonic(), part, is_busy) else { return };
             point!("copy-delayed");
@@ -139,7 +137,7 @@ impl CopyPace {
 
     /// Charges `part` to the limits that apply. If one of them is used up, it fails with the time until the next
     /// attempt.
-    fn charge(&self, now: Duration, part: CopiedPart, is_peer_busy: bool) -> Result<(), Duration> {
+    fn charge(&self, now: Duration, part: Volume, is_peer_busy: bool) -> Result<(), Duration> {
         let mut state = self.state.lock();
         let in_force = if is_peer_busy || now < state.busy_until { 2 } else { 1 };
         let limits = &mut state.limits[..in_force];
@@ -163,8 +161,8 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    const fn chunk(bytes: u64) -> CopiedPart {
-        CopiedPart { bytes, entries: 0 }
+    const fn chunk(bytes: u64) -> Volume {
+        Volume { bytes, entries: 0 }
     }
 
     #[test]
@@ -186,7 +184,7 @@ mod tests {
         let wait_after_entry = |always, while_busy| {
             let pace = CopyPace::default();
             pace.set_rates(always, while_busy);
-            pace.charge(SECOND, CopiedPart { bytes: ENTRY_COST_BYTES, entries: 1 }, true).unwrap();
+            pace.charge(SECOND, Volume { bytes: ENTRY_COST_BYTES, entries: 1 }, true).unwrap();
             pace.charge(SECOND, chunk(1), true).unwrap_err() + MAX_CREDIT
         };
         assert_eq!(wait_after_entry(Some(ENTRY_COST_BYTES), None), SECOND);
@@ -195,19 +193,29 @@ mod tests {
 
     #[test]
     fn growth_is_free_but_only_much_of_it_speeds_a_copy_up() {
-        const PART_BYTES: u64 = 64 << 10;
+        let part = Volume { bytes: 64 << 10, entries: 64 };
         let mut credit = CopyCredit::default();
-        let mut log_bytes = 1 << 30;
-        assert_eq!(credit.take(log_bytes, PART_BYTES), 0);
+        let mut growth = Volume { bytes: 1 << 30, entries: 1 << 20 };
+        assert_eq!(credit.spend(growth, part), part);
 
-        log_bytes += 2 * PART_BYTES;
-        assert_eq!(credit.take(log_bytes, PART_BYTES), PART_BYTES);
-        assert!(!credit.lags_far(log_bytes));
+        growth += part;
+        growth += part;
+        assert_eq!(credit.spend(growth, part), Volume::default());
+        assert!(!credit.lags_far(growth));
 
-        log_bytes += FAR_LAG_BYTES;
-        assert!(credit.lags_far(log_bytes));
-        assert_eq!(credit.take(log_bytes, 2 * FAR_LAG_BYTES), FAR_LAG_BYTES + PART_BYTES);
-        assert!(!credit.lags_far(log_bytes));
+        growth += Volume { bytes: FAR_LAG_BYTES, entries: 1 };
+        assert!(credit.lags_far(growth));
+        assert_eq!(credit.spend(growth, Volume { bytes: 0, entries: 100 }), Volume { bytes: 0, entries: 35 });
+        assert!(!credit.lags_far(growth), "only the rate limit holds the copy back");
+    }
+
+    #[test]
+    fn many_small_new_entries_do_not_pay_for_large_old_ones() {
+        let mut credit = CopyCredit::default();
+        credit.spend(Volume::default(), Volume::default());
+        let growth = Volume { bytes: 1_000, entries: 100 };
+        let charged = credit.spend(growth, Volume { bytes: 1_000_000, entries: 1 });
+        assert_eq!(charged, Volume { bytes: 999_000, entries: 0 });
     }
 
     #[test]

@@ -57,7 +57,6 @@ use crate::group::{PeerSpace, Withheld};
 use bounds::{
     MAX_CALLS, MAX_CHANNELS, MAX_HANDLED, MAX_HANDLED_BYTES, MAX_LANES, MAX_MESSAGE_BYTES, MAX_UNFINISHED_BYTES,
 };
-pub use copy_pace::CopiedPart;
 use copy_pace::CopyPace;
 use disk_history::{DiskHistory, LostCommits};
 use foreign_caller::LastForeignCaller;

@@ -22,6 +22,7 @@ mod append_answer;
 pub mod coordinator_outcomes;
 pub mod entry;
 mod log_outcomes;
+mod volume;
 
 use std::any::Any;
 
@@ -31,12 +32,14 @@ use quipu_storage::journal::EntryId;
 
 use crate::runtime::Runtime;
 pub(crate) use append_answer::AppendAnswer;
+pub(crate) use volume::payload_bytes;
 
 pub use crate::command::Command;
 pub use log_outcomes::{
     Acquired, BatchOutcome, CheckpointAnswer, CheckpointRefusal, CommandOutcome, Cursor, CursorAnswer, CursorHold,
     EpochMismatch, Hold, HoldState, ImportRefusal, LogReply, RewriteId, RewriteRefusal, Trimmed,
 };
+pub use volume::Volume;
 
 openraft::declare_raft_types!(
     /// openraft configuration of all groups. A node of openraft's is a replica here: its `NodeId`

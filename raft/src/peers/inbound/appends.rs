@@ -11,9 +11,9 @@ use quipu_storage::journal::Journal;
 use super::error::EndpointError;
 use crate::group::Group;
 use crate::machine::{Machine, Raft};
-use crate::peers::bounds::{MAX_APPEND_BYTES_IN_FLIGHT, payload_bytes};
+use crate::peers::bounds::MAX_APPEND_BYTES_IN_FLIGHT;
 use crate::runtime::{InFlight, scope};
-use crate::types::{AppendAnswer, TypeConfig};
+use crate::types::{AppendAnswer, TypeConfig, payload_bytes};
 
 type Requests = BoxStream<'static, AppendEntriesRequest<TypeConfig>>;
 type Answer = Result<AppendAnswer, EndpointError>;

@@ -21,7 +21,7 @@ use crate::group::{ElectionState, Group, GroupStatus, ImplausibleRequest, Member
 use crate::log_store::CopyRead;
 use crate::machine::Machine;
 use crate::peers::framing::convert::RaftSnapshot;
-use crate::types::{self, AppendAnswer, Member, TypeConfig, Vote};
+use crate::types::{self, AppendAnswer, Member, TypeConfig, Volume, Vote};
 
 /// Interface of a local replica for its peers, whatever its state machine.
 pub trait Endpoint: Send + Sync {
@@ -72,8 +72,9 @@ pub trait Endpoint: Send + Sync {
     fn follower_ages(&self) -> BTreeMap<ReplicaId, Duration>;
     /// Changes the group's membership, as its leader. Voters are changed only within `term`.
     fn change_membership(&self, change: MembershipChange, term: Term) -> ReplyFuture<()>;
-    /// Returns [`Machine::appended_bytes`] if this replica leads and `to` is its learner.
-    fn bytes_for_learner(&self, to: ReplicaId) -> Option<u64>;
+    /// Returns the volume that was appended since this replica was started, if its copy to `to` is paced: this replica
+    /// leads, `to` is its learner, and [`Machine::PACES_COPIES`] is true.
+    fn growth_for_learner(&self, to: ReplicaId) -> Option<Volume>;
     /// Announces that the next read from `index` on is for a learner, and may yield the disk to commits.
     fn expect_copy_from(&self, index: u64, read: CopyRead);
     /// Completes when the status may have changed since this call.
@@ -237,12 +238,13 @@ impl<M: Machine> Endpoint for Group<M> {
         Self::follower_ages(self)
     }
 
-    fn bytes_for_learner(&self, to: ReplicaId) -> Option<u64> {
-        if self.leads_learner(to) { self.view(Machine::appended_bytes) } else { None }
+    fn growth_for_learner(&self, to: ReplicaId) -> Option<Volume> {
+        let is_paced = M::PACES_COPIES && self.leads_learner(to);
+        is_paced.then(|| self.copies().appended())
     }
 
     fn expect_copy_from(&self, index: u64, read: CopyRead) {
-        self.next_copied().set(index, read);
+        self.copies().expect_read(index, read);
     }
 
     fn status_changes(&self) -> BoxFuture<'static, ()> {

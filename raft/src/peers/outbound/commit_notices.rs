@@ -21,8 +21,7 @@ use std::time::Duration;
 use openraft::EntryPayload;
 use openraft::raft::AppendEntriesRequest;
 
-use crate::peers::bounds::payload_bytes;
-use crate::types::{RaftLogId, TypeConfig};
+use crate::types::{RaftLogId, TypeConfig, payload_bytes};
 
 /// Longest time for which a notice waits.
 const MAX_DELAY: Duration = Duration::from_millis(1);

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quipu_protocol::chunk_list::{ChunkList, ChunkRef, Level};
 use quipu_protocol::{Digest, LogId, Offset, point};
-use quipu_raft::peers::CopiedPart;
+use quipu_raft::types::Volume;
 use quipu_state::log::ChunkOwners;
 
 use super::fetch::Fetcher;
@@ -140,7 +140,7 @@ impl Check<'_> {
         context
             .peers()
             .copy_pace()
-            .admit(&*context.environment().clock, CopiedPart { bytes, entries: 0 }, || Some(false))
+            .admit(&*context.environment().clock, Volume { bytes, entries: 0 }, || Some(false))
             .await;
         Ok(data)
     }

@@ -5,6 +5,7 @@ mod bootstrap;
 mod clocks;
 mod cluster;
 mod coordinators;
+mod copies;
 mod crash;
 mod cut_links;
 mod damage;

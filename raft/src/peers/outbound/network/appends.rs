@@ -8,11 +8,11 @@ use openraft::raft::{AppendEntriesRequest, AppendResult};
 
 use super::{ReplicaLink, RpcError, unreachable};
 use crate::group::{Acknowledgement, SpareFollower};
-use crate::peers::bounds::{MAX_APPEND_BYTES_IN_FLIGHT, MAX_APPENDS_IN_FLIGHT, payload_bytes};
+use crate::peers::bounds::{MAX_APPEND_BYTES_IN_FLIGHT, MAX_APPENDS_IN_FLIGHT};
 use crate::peers::outbound::commit_notices::{Combined, CommitNotices};
 use crate::peers::outbound::matched::{AppendReply, Contradiction};
 use crate::runtime::InFlight;
-use crate::types::{AppendAnswer, RaftLogId, TypeConfig};
+use crate::types::{AppendAnswer, RaftLogId, TypeConfig, payload_bytes};
 
 /// Appends to one replica: several in flight, answered in order.
 pub(super) struct Appends<'s, S> {

@@ -29,13 +29,13 @@ use super::link::CallError;
 use super::matched::{AppendReply, Matched};
 use crate::log_store::CopyRead;
 use crate::peers::Peers;
-use crate::peers::bounds::{FIRST_BACKOFF, MAX_BACKOFF, payload_bytes};
-use crate::peers::copy_pace::{CopiedPart, CopyCredit};
+use crate::peers::bounds::{FIRST_BACKOFF, MAX_BACKOFF};
+use crate::peers::copy_pace::CopyCredit;
 use crate::peers::framing::StreamKind;
 use crate::peers::framing::buffers::Buffers;
 use crate::peers::framing::convert::{self, RaftSnapshot};
 use crate::peers::framing::pieces::Flow;
-use crate::types::{AppendAnswer, Member, TypeConfig, Vote};
+use crate::types::{AppendAnswer, Member, TypeConfig, Volume, Vote};
 
 type RpcError = RPCError<TypeConfig>;
 
@@ -214,27 +214,21 @@ impl ReplicaLink {
     /// Returns `request` once the [pace of copies](crate::peers::copy_pace) allows it. Unless the copy lags far behind the
     /// log's growth, its next read also yields the disk to commits, and is short while either node is busy.
     async fn paced(&self, request: AppendEntriesRequest<TypeConfig>) -> AppendEntriesRequest<TypeConfig> {
-        let appended_bytes = || self.peers.registry().get(self.group)?.endpoint.bytes_for_learner(self.to);
+        let current_growth = || self.peers.registry().get(self.group)?.endpoint.growth_for_learner(self.to);
         let is_committed = request.entries.first().is_some_and(|first| Some(first.log_id) <= request.leader_commit);
         if !is_committed {
             return request;
         }
-        let Some(log_bytes) = appended_bytes() else { return request };
-        let bytes = request.entries.iter().map(payload_bytes).sum::<usize>() as u64;
-        let charged_bytes = bytes - self.credit.lock().take(log_bytes, bytes);
-        let is_peer_busy = || {
-            // The wait ends once the follower is no longer a learner of this leader.
-            let must_wait = appended_bytes().is_some() && charged_bytes > 0;
-            must_wait.then(|| self.is_peer_busy.load(Ordering::Relaxed))
-        };
+        let Some(growth) = current_growth() else { return request };
+        let charged = self.credit.lock().spend(growth, Volume::of(&request.entries));
         let clock = &*self.peers.environment().clock;
-        // Entries that the log's growth pays for are free, too.
-        let entries = (request.entries.len() as u64 * charged_bytes).checked_div(bytes).unwrap_or(0);
-        self.peers.copy_pace().admit(clock, CopiedPart { bytes: charged_bytes, entries }, is_peer_busy).await;
-        if charged_bytes > 0 {
+        if charged != Volume::default() {
+            // The wait ends once the follower is no longer a learner of this leader.
+            let is_peer_busy = || current_growth().map(|_| self.is_peer_busy.load(Ordering::Relaxed));
+            self.peers.copy_pace().admit(clock, charged, is_peer_busy).await;
             self.peers.copy_pace().record_copy(self.node, clock.monotonic());
         }
-        let lags_far = self.credit.lock().lags_far(log_bytes);
+        let lags_far = self.credit.lock().lags_far(growth);
         if !lags_far
             && let Some(last) = request.entries.last()
             && let Some(local) = self.peers.registry().get(self.group)

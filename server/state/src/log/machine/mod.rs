@@ -386,6 +386,7 @@ impl Machine for LogMachine {
     type Reply = LogReply;
 
     const COMPACTION_POINT: CompactionPoint = CompactionPoint::Trimmed;
+    const PACES_COPIES: bool = true;
 
     fn blank(&self) -> Self {
         Self::with_exclusive(self.exclusive)
@@ -461,10 +462,6 @@ impl Machine for LogMachine {
     fn saved(&mut self, applied: EntryId) {
         self.rows.saved(applied.index);
         self.aborted.saved(applied.index);
-    }
-
-    fn appended_bytes(&self) -> Option<u64> {
-        Some(self.bytes())
     }
 
     fn reach(&self) -> u64 {
