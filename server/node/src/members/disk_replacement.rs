@@ -32,7 +32,7 @@
 //! catalog. An operator can override the last two checks (`quipu node confirm-loss`), but not the others. A
 //! confirmation is for one empty disk that waits at that moment, so that it cannot cover a later mistake.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quipu_formats::peer::catalog_reply::Outcome;
@@ -40,13 +40,13 @@ use quipu_formats::peer::{Refusal, refusal as refused};
 use quipu_formats::stored;
 use quipu_formats::stored::catalog_command::Command;
 use quipu_protocol::v1::waiting_node::Need;
-use quipu_protocol::{BootCount, Incarnation, NodeId, Term, v1};
-use quipu_raft::group::Group;
+use quipu_protocol::{BootCount, Incarnation, NodeId, v1};
 use quipu_raft::peers::refusal;
 use quipu_state::catalog::{Catalog, CatalogNode};
 use tokio::sync::{OwnedMutexGuard, oneshot};
 
 use super::Members;
+use super::silence::{CHECK_INTERVAL, Check, SilentNodes};
 use crate::catalog_client::unexpected;
 use crate::errors::PlacementError;
 use crate::readiness::{MAX_NAMED, problem};
@@ -63,64 +63,24 @@ const HEARTBEATS_TO_WAIT: u32 = 2;
 /// machine that is migrated.
 const MIN_SILENCE: Duration = Duration::from_secs(3);
 
-/// Interval at which the catalog's leader checks which disks are silent.
-const SILENCE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The nodes whose disk has sent no message since some check.
-#[derive(Debug, Default)]
-pub(super) struct SilentNodes(BTreeMap<NodeId, Silence>);
-
-#[derive(Debug)]
-struct Silence {
-    /// The old disk.
-    disk: Incarnation,
-    /// Term during which this node has led the catalog and sent heartbeats without
-    /// interruption.
-    term: Term,
-    /// Monotonic time at which the first unanswered check began.
-    since: Duration,
-}
-
-impl SilentNodes {
-    /// Records that `disk` of `node` did not answer a check that started at `began`. Returns the time between the first
-    /// unanswered check and `began`. The silence starts anew if the disk or the catalog's term has changed, or if the
-    /// disk has sent a message meanwhile.
-    fn record_silence(
-        &mut self,
-        node: NodeId,
-        disk: Incarnation,
-        term: Term,
-        began: Duration,
-        was_active_since: impl FnOnce(Duration) -> bool,
-    ) -> Duration {
-        let silence = self.0.entry(node).or_insert(Silence { disk, term, since: began });
-        if silence.disk != disk || silence.term != term || was_active_since(silence.since) {
-            *silence = Silence { disk, term, since: began };
-        }
-        began.saturating_sub(silence.since)
-    }
-}
-
 impl Members {
-    /// Records the silences of all disks, for as long as this node leads the catalog and has its majority.
+    /// Records the silences of all disks, for as long as no other node leads the catalog.
     pub(crate) async fn watch_silences(&self) {
         let clock = self.context.clock();
         loop {
-            let before = clock.monotonic();
-            clock.sleep(SILENCE_CHECK_INTERVAL).await;
+            clock.sleep(CHECK_INTERVAL).await;
             let now = clock.monotonic();
-            let Some(catalog) = self.catalog.replica().filter(Group::leads) else { continue };
-            // If this node was paused or cut off, the others could not have answered it.
-            let was_paused = now > before + 2 * SILENCE_CHECK_INTERVAL;
-            if was_paused || catalog.lacks_majority() {
+            let Some(catalog) = self.catalog.replica() else { continue };
+            let has_other_leader = catalog.status().leader.is_some_and(|(_, node)| !self.context.is_me(node));
+            if has_other_leader {
+                // The disks may answer that leader, and never send anything to this node.
                 *self.silent_nodes.lock() = SilentNodes::default();
                 continue;
             }
-            let term = catalog.status().term;
             let disks: Vec<(NodeId, Incarnation)> =
                 catalog.view(|catalog| catalog.nodes().iter().map(|(id, node)| (*id, node.incarnation)).collect());
             for (node, disk) in disks {
-                self.record_silence(node, disk, term, now);
+                self.record_silence(node, disk, now);
             }
         }
     }
@@ -155,9 +115,7 @@ impl Members {
             return Err(refusal(refused::Reason::DiskInUse, message));
         }
         let lost_after = (self.context.config().group.election_max * SILENT_TIMEOUTS).max(MIN_SILENCE);
-        // The catalog's replica is missing only during a shutdown. The default term then starts the silence anew.
-        let term = self.catalog.replica().map(|catalog| catalog.status().term).unwrap_or_default();
-        if self.record_silence(node, former.incarnation, term, began) < lost_after {
+        if self.record_silence(node, former.incarnation, began) < lost_after {
             let message = format!(
                 "node {node} has another data directory, which counts as lost once the node has not answered for \
                  {lost_after:?}"
@@ -319,11 +277,12 @@ impl Members {
         self.context.peers().was_active_since(former.incarnation, began).then(|| "an unknown address".to_owned())
     }
 
-    /// Records a check of `disk` that started at `began`, in `term` of the catalog. Returns the length of its silence
-    /// before that check.
-    fn record_silence(&self, node: NodeId, disk: Incarnation, term: Term, began: Duration) -> Duration {
+    /// Records a check of `disk` that started at `began`. Returns the length of its silence before that check.
+    fn record_silence(&self, node: NodeId, disk: Incarnation, began: Duration) -> Duration {
+        let catalog = self.catalog.replica().filter(|catalog| catalog.leads() && !catalog.lacks_majority());
+        let check = Check { began, led_term: catalog.map(|catalog| catalog.status().term) };
         let was_active_since = |since| self.context.peers().was_active_since(disk, since);
-        self.silent_nodes.lock().record_silence(node, disk, term, began, was_active_since)
+        self.silent_nodes.lock().record(node, disk, check, was_active_since)
     }
 
     /// True if every replica on `node` is a voter, apart from those of lost logs.
@@ -387,23 +346,5 @@ mod tests {
         commit.send(()).expect("the task still waits");
         assert!(task.now_or_never().is_some());
         assert!(lock.try_lock().is_ok());
-    }
-
-    #[test]
-    fn silence_of_a_node_counts_from_the_first_check_after_its_last_message() {
-        let node = NodeId::new(2);
-        let disk = Incarnation::new(10);
-        let term = Term::new(3);
-        let second = Duration::from_secs;
-        let never = |_: Duration| false;
-        let mut silent = SilentNodes::default();
-        assert_eq!(silent.record_silence(node, disk, term, second(1), never), second(0));
-        assert_eq!(silent.record_silence(node, disk, term, second(3), never), second(2));
-        // The node was only paused, and sent a message between two checks.
-        assert_eq!(silent.record_silence(node, disk, term, second(6), |since| since <= second(5)), second(0));
-        assert_eq!(silent.record_silence(node, disk, term, second(8), never), second(2));
-        // Another leader may not have sent it anything.
-        assert_eq!(silent.record_silence(node, disk, Term::new(4), second(9), never), second(0));
-        assert_eq!(silent.record_silence(node, Incarnation::new(11), Term::new(4), second(12), never), second(0));
     }
 }

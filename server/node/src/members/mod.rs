@@ -7,12 +7,13 @@ mod disk_replacement;
 mod lost_disks;
 mod lost_groups;
 mod replica_replacement;
+mod silence;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use disk_replacement::{SilentNodes, run_with_lock};
+use disk_replacement::run_with_lock;
 use futures_util::FutureExt as _;
 use lost_disks::LostDisks;
 use parking_lot::Mutex;
@@ -30,6 +31,7 @@ use quipu_raft::group::ProposeError;
 use quipu_raft::peers::{check_starts, refusal};
 use quipu_state::catalog::{self, Catalog};
 use quipu_storage::journal::ReplicaKey;
+use silence::SilentNodes;
 
 use crate::catalog_client::{ATTEMPT_TIMEOUT, AttemptError, CatalogClient, catch_up, outcome, propose};
 use crate::context::NodeContext;

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_node::{Fatal, LogLookupError, NodeStartError, RecoveryError};
-use quipu_protocol::{Generation, MemberId, NodeId, ReplicaId, v1};
+use quipu_protocol::{Generation, LogId, MemberId, NodeId, ReplicaId, v1};
+use quipu_raft::group::{GroupStatus, Role};
 use quipu_state::coordinator::{JoinedMember, NewMember};
 
 use crate::cluster::{Cluster, address, is_up, log_name, settled_voters};
@@ -468,4 +469,36 @@ async fn wiped_node_waits_for_the_cluster_it_cannot_reach() {
             (cluster.node(1).catalog_replicas().len() == 3).then_some(())
         })
         .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_disk_joins_while_another_node_keeps_pausing() {
+    const PAUSE: Duration = Duration::from_secs(3);
+    let mut cluster = Cluster::on_paused_clock(3).found().await;
+    cluster.wipe(3);
+    let leader = cluster.eventually("the catalog has a leader", async || catalog_leader(&cluster)).await;
+    let sick = if leader == 1 { 2 } else { 1 };
+    cluster.freeze(sick);
+    cluster.start(3).await;
+
+    let pauses = async {
+        loop {
+            tokio::time::sleep(PAUSE).await;
+            cluster.thaw(sick);
+            tokio::time::sleep(PAUSE).await;
+            cluster.freeze(sick);
+        }
+    };
+    tokio::select! {
+        () = cluster.ready(3) => {}
+        never = pauses => never,
+    }
+}
+
+/// Returns the running node that leads the catalog.
+fn catalog_leader(cluster: &Cluster) -> Option<u64> {
+    let leads_catalog =
+        |(log, _, status): &(LogId, ReplicaId, GroupStatus)| *log == LogId::CATALOG && status.role == Role::Leader;
+    let (id, _) = cluster.running().find(|(_, node)| node.replicas().iter().any(leads_catalog))?;
+    Some(id)
 }
