@@ -213,6 +213,21 @@ async fn new_replica_votes_only_with_all_chunks_and_damaged_ones_are_fetched_aga
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn restarted_voter_fetches_a_missed_checkpoint_without_the_copy_rate() {
+    let cluster = Cluster::start(3).await;
+    let log = cluster.create("orders").await;
+    let id = cluster.describe("orders").await.log.id;
+    // At this rate, the checkpoint would take more than three minutes.
+    cluster.quipu(["node", "policy", "--copy-rate", "100kB"]).succeeds().await;
+    let node = cluster.follower_of("orders").await.kill();
+    cluster.client().checkpoints(&log).put(Offset::ZERO, &state(1, 20 << 20)).await.expect("is committed");
+    let all = chunks(cluster.leader_of("orders").await, id);
+
+    node.start();
+    all_have(&cluster, id, &all).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn chunks_are_removed_with_their_checkpoint_upload_or_log_unless_an_upload_reuses_them() {
     let cluster = Cluster::start(3).await;
     let config = LogConfig::default().keep_checkpoints(1).trim_to_checkpoint(true);

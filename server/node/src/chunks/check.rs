@@ -38,6 +38,14 @@ impl ChunkReplication {
         outcome
     }
 
+    /// Returns true if this node's replica of `log` is no new one, and may have missed something.
+    fn is_returning_voter(&self, log: LogId) -> bool {
+        let here = self.context.config().node;
+        let is_arriving = self.catalog.log(log).is_some_and(|log| log.is_arriving_at(here));
+        let logs = self.table.lock();
+        logs.returning.contains(&log) && !logs.is_joining(log) && !is_arriving
+    }
+
     async fn remove_all(&self, log: LogId) -> Result<(), ChunkError> {
         // The results of earlier checks are reset, because the log may be moved back to this node.
         self.chunks.update(log, |tracked| {
@@ -135,13 +143,11 @@ impl Check<'_> {
         if data.is_none() {
             self.lost.push(hash);
         }
-        let context = &self.fetcher.owner.context;
-        let bytes = data.as_ref().map_or(0, Bytes::len) as u64;
-        context
-            .peers()
-            .copy_pace()
-            .admit(&*context.environment().clock, Volume { bytes, entries: 0 }, || Some(false))
-            .await;
+        let Fetcher { owner, log, .. } = self.fetcher;
+        let chunk = Volume { bytes: data.as_ref().map_or(0, Bytes::len) as u64, entries: 0 };
+        // The node is not ready until its voters have caught up, so they wait for no rate limit.
+        let is_peer_busy = || (!owner.is_returning_voter(log)).then_some(false);
+        owner.context.peers().copy_pace().admit(owner.context.clock(), chunk, is_peer_busy).await;
         Ok(data)
     }
 
