@@ -131,6 +131,8 @@ pub(crate) struct Sleeper {
     pub(crate) range: Option<SleepingRange>,
     /// Time of the next check.
     check_at: Option<Duration>,
+    /// The queue in which it waits for that check.
+    queue: CheckQueue,
     /// Known after the first check.
     usage: SleepingUsage,
 }
@@ -142,6 +144,8 @@ pub(crate) struct SavedState {
     pub(crate) is_applied: bool,
     /// True if, in addition, the replica is the only voter of its log. No other replica can then have newer entries.
     pub(crate) is_only_voter: bool,
+    /// True if the replica has no vote yet.
+    pub(crate) is_learner: bool,
 }
 
 /// Disk space of a sleeping replica.
@@ -160,6 +164,20 @@ pub(crate) struct SleepingRange {
     /// True if peers can confirm the range without a wake-up: the replica votes, has applied all its entries, and agrees
     /// with the catalog on the members.
     pub(crate) is_confirmable: bool,
+}
+
+/// A queue of checks of sleeping replicas. Each has its own permits, so that slow copies delay no other work.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum CheckQueue {
+    /// Every sleep begins in this queue.
+    #[default]
+    General,
+    /// New replicas that have to wake up in order to copy their logs.
+    Copies,
+}
+
+impl CheckQueue {
+    pub(crate) const ALL: [Self; 2] = [Self::General, Self::Copies];
 }
 
 /// The earliest of the scheduled checks of sleeping replicas.
@@ -193,8 +211,8 @@ pub(crate) struct ReplicaTable {
 struct Signals {
     /// Notified when a state changes.
     states: Vec<Notify>,
-    /// Notified when the next check is due earlier than before.
-    checks: Notify,
+    /// For each queue, notified when its next check is due earlier than before.
+    checks: [Notify; CheckQueue::ALL.len()],
     /// Notified when a replica falls asleep.
     sleeps: Notify,
     /// Coordinators whose replicas have started since [`ReplicaTable::started_coordinators`] last returned.
@@ -207,7 +225,7 @@ impl Default for Signals {
     fn default() -> Self {
         Self {
             states: (0..SIGNALS).map(|_| Notify::new()).collect(),
-            checks: Notify::new(),
+            checks: Default::default(),
             sleeps: Notify::new(),
             started_coordinators: Mutex::default(),
             coordinator_starts: Notify::new(),
@@ -227,8 +245,8 @@ pub(crate) struct LocalReplicas {
     /// The replicas that do not sleep, including failed ones.
     active: BTreeMap<LogId, AssignedReplica>,
     asleep: BTreeMap<LogId, Sleeper>,
-    /// Sleeping replicas by the time of their next check.
-    checks: BTreeSet<(Duration, LogId)>,
+    /// For each queue, its sleeping replicas by the time of their next check.
+    checks: [BTreeSet<(Duration, LogId)>; CheckQueue::ALL.len()],
     /// Sleeping replicas with records, by their size.
     sizes: BTreeSet<(u64, LogId)>,
     /// Sleeping replicas whose cursors this node reports in its metrics.
@@ -292,9 +310,9 @@ impl ReplicaTable {
         }
     }
 
-    /// Waits until a check is scheduled before all others.
-    pub(crate) async fn earlier_check(&self) {
-        self.signals.checks.notified().await;
+    /// Waits until a check is scheduled before all others of `queue`.
+    pub(crate) async fn earlier_check(&self, queue: CheckQueue) {
+        self.signals.checks[queue as usize].notified().await;
     }
 
     /// Waits until replicas of coordinators have started, and returns those that still run. Each start is returned
@@ -450,7 +468,7 @@ impl LocalReplicas {
     fn clear_row(&mut self, log: LogId) {
         self.active.remove(&log);
         if let Some(sleeper) = self.asleep.remove(&log) {
-            self.checks.remove(&(sleeper.check_at.unwrap_or_default(), log));
+            self.checks[sleeper.queue as usize].remove(&(sleeper.check_at.unwrap_or_default(), log));
             self.sizes.remove(&(sleeper.usage.bytes, log));
             self.with_cursors.remove(&log);
             self.views.remove(&log);
@@ -473,22 +491,34 @@ impl LocalReplicas {
         if sleeper.check_at.is_some_and(|before| before <= at) {
             return;
         }
+        let checks = &mut self.checks[sleeper.queue as usize];
         if let Some(before) = sleeper.check_at.replace(at) {
-            self.checks.remove(&(before, log));
+            checks.remove(&(before, log));
         }
-        self.checks.insert((at, log));
-        if self.checks.first() == Some(&(at, log)) {
-            self.signals.checks.notify_one();
+        checks.insert((at, log));
+        if checks.first() == Some(&(at, log)) {
+            self.signals.checks[sleeper.queue as usize].notify_one();
         }
     }
 
-    /// Removes the first check if it is due at `now`.
-    pub(crate) fn take_check(&mut self, now: Duration) -> NextCheck {
-        let Some(&(at, log)) = self.checks.first() else { return NextCheck::None };
+    /// Lets `log` wait for its turn among the copies, if it sleeps.
+    pub(crate) fn queue_for_copy(&mut self, log: LogId, now: Duration) {
+        let Some(sleeper) = self.asleep.get_mut(&log) else { return };
+        if let Some(before) = sleeper.check_at.take() {
+            self.checks[sleeper.queue as usize].remove(&(before, log));
+        }
+        sleeper.queue = CheckQueue::Copies;
+        self.schedule_check(log, now);
+    }
+
+    /// Removes the first check of `queue` if it is due at `now`.
+    pub(crate) fn take_check(&mut self, queue: CheckQueue, now: Duration) -> NextCheck {
+        let checks = &mut self.checks[queue as usize];
+        let Some(&(at, log)) = checks.first() else { return NextCheck::None };
         if at > now {
             return NextCheck::After(at - now);
         }
-        self.checks.pop_first();
+        checks.pop_first();
         let sleeper = self.asleep.get_mut(&log).expect("only sleeping replicas have checks");
         sleeper.check_at = None;
         NextCheck::Due(ReplicaKey { group: log, replica: sleeper.replica }, sleeper.sleep)
@@ -496,7 +526,7 @@ impl LocalReplicas {
 
     /// Time at which the next check is due, or was.
     pub(crate) fn first_check(&self) -> Option<Duration> {
-        self.checks.first().map(|(at, _)| *at)
+        self.checks.iter().filter_map(BTreeSet::first).map(|(at, _)| *at).min()
     }
 
     /// Records the size of a sleeping replica.

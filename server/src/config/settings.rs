@@ -154,7 +154,7 @@ settings! {
         concurrent_wake_ups = "raft.concurrent_wake_ups", Count, NodeConfig::CONCURRENT_WAKE_UPS as u64, 1 => 4_096,
             "Number of sleeping logs that the node wakes at a time for clients. Connections take turns. A request that has waited for 2 s is rejected, and the SDK retries it.";
         background_wake_ups = "raft.background_wake_ups", Count, NodeConfig::BACKGROUND_WAKE_UPS as u64, 1 => 4_096,
-            "Number of sleeping logs that the node wakes at a time, to resync or to trim them. While clients append, all but a sixteenth of them are woken with pauses.";
+            "Number of sleeping logs that the node wakes at a time, to resync or to trim them. As many new replicas copy their logs beside these. While clients append, all but a sixteenth of them are woken with pauses.";
         save_state_bytes = "raft.save_state_bytes", Bytes, GROUP.save_state_bytes, KIB => 16 * GIB,
             "A replica saves its state after it has applied this many bytes of entries. After a crash, it applies at most as many again.";
         explicit_founding = "raft.explicit_founding", Switch, 0, 0 => 1,

@@ -59,10 +59,11 @@ impl Readiness {
 
     /// Checks one page of returning replicas.
     ///
-    /// 1. A replica whose leader has recently confirmed that it is up to date needs no comparison. Nor does the only
+    /// 1. The target of a move stops returning as long as it has no vote, since no other replica depends on it.
+    /// 2. A replica whose leader has recently confirmed that it is up to date needs no comparison. Nor does the only
     ///    voter of a log, as after a recovery.
-    /// 2. For the rest, each other node is asked once which of its replicas have newer entries.
-    /// 3. A replica that lacks no entries stops returning, once it has applied them.
+    /// 3. For the rest, each other node is asked once which of its replicas have newer entries.
+    /// 4. A replica that lacks no entries stops returning, once it has applied them.
     async fn check_returning(&self, groups: &[LogId], targets: &mut Targets) {
         let mut questions: BTreeMap<NodeId, Vec<LastEntry>> = BTreeMap::new();
         let mut to_compare: Vec<(ReplicaKey, Vec<NodeId>)> = Vec::new();
@@ -75,6 +76,10 @@ impl Readiness {
             let Some(replica) = log.replica_on(self.context.config().node) else { continue };
             let key = ReplicaKey { group, replica };
             if !runs_or_sleeps(self.table.state(key).as_ref()) {
+                continue;
+            }
+            if log.is_arriving_at(self.context.config().node) && self.is_healthy_learner(key) {
+                self.table.lock().returning.remove(&group);
                 continue;
             }
             let is_only_voter = self.table.lock().sleeper(group).is_some_and(|sleeper| sleeper.saved.is_only_voter);
@@ -98,6 +103,18 @@ impl Readiness {
                 let last_index = self.context.last_entry(key).map_or(0, |last| last.index.get());
                 self.end_absence_if_applied(key, targets, last_index);
             }
+        }
+    }
+
+    /// Returns true if the replica has no vote, has space for its copy, and would hear of a change of its role.
+    fn is_healthy_learner(&self, key: ReplicaKey) -> bool {
+        let knows_catalog = self.had_majority_within(LogId::CATALOG, self.context.config().group.election_max);
+        if !knows_catalog || self.context.journal().low_space().is_some() {
+            return false;
+        }
+        match self.table.state(key) {
+            Some(RunState::Running(replica)) => !replica.group().status().membership.is_voter(key.replica),
+            _ => self.table.lock().sleeper(key.group).is_some_and(|sleeper| sleeper.saved.is_learner),
         }
     }
 

@@ -2,6 +2,9 @@
 //!
 //! A check reads the replica's saved state, and sends no message. A replica is checked when its
 //! sleep begins, when its log is altered, when it lacks entries, and when retention may be due.
+//!
+//! A copy can take hours at a low rate. So a new replica that has to wake up moves to a second queue, which has its own
+//! permits. Voters that lack entries, and trims, never wait for a copy.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +17,7 @@ use tokio::sync::Semaphore;
 
 use super::election_permits::ElectionPermits;
 use super::{BackgroundPermits, Cause, Replicas};
-use crate::table::{NextCheck, SavedState, SleepId, Sleeper, SleepingRange};
+use crate::table::{CheckQueue, NextCheck, SavedState, SleepId, Sleeper, SleepingRange};
 
 /// Time by which each sleeping replica lengthens the pause before a postponed check. This bounds
 /// the rate of such checks.
@@ -110,8 +113,8 @@ impl WakeUp {
 }
 
 impl Replicas {
-    /// Makes the checks that are due, until the node begins to shut down.
-    pub(super) async fn run_checks(self: Arc<Self>) {
+    /// Makes the checks of `queue` that are due, until the node begins to shut down.
+    pub(super) async fn run_checks(self: Arc<Self>, queue: CheckQueue) {
         if self.context.progress().ready().await.is_err() {
             return;
         }
@@ -127,12 +130,12 @@ impl Replicas {
             && let election = election_permits.acquire().await
             && !self.leadership.is_leaving()
         {
-            let next = self.table.lock().take_check(clock.monotonic());
+            let next = self.table.lock().take_check(queue, clock.monotonic());
             match next {
                 NextCheck::Due(key, sleep) => {
                     let was_interrupted =
                         self.table.lock().sleeper(key.group).is_some_and(|sleeper| sleeper.was_interrupted);
-                    self.check(key, sleep, BackgroundPermits { work, election }).await;
+                    self.check(key, sleep, queue, BackgroundPermits { work, election }).await;
                     let is_woken = !self.table.lock().still_sleeps(key.group, sleep);
                     let now = clock.monotonic();
                     let wake_up = WakeUp {
@@ -148,8 +151,8 @@ impl Replicas {
                         drop(clock.timeout(pause, work_permits.acquire_many(one_more)).await);
                     }
                 }
-                NextCheck::After(left) => drop(clock.timeout(left, self.table.earlier_check()).await),
-                NextCheck::None => self.table.earlier_check().await,
+                NextCheck::After(left) => drop(clock.timeout(left, self.table.earlier_check(queue)).await),
+                NextCheck::None => self.table.earlier_check(queue).await,
             }
         }
     }
@@ -159,7 +162,7 @@ impl Replicas {
     /// 1. Its saved state is loaded and [examined](Self::examine), without the lock of the table.
     /// 2. The table records the findings, so that reports and readers need not load that state.
     /// 3. [`decide`] lets the replica sleep on, schedules another check, or wakes it.
-    async fn check(self: &Arc<Self>, key: ReplicaKey, sleep: SleepId, permits: BackgroundPermits) {
+    async fn check(self: &Arc<Self>, key: ReplicaKey, sleep: SleepId, queue: CheckQueue, permits: BackgroundPermits) {
         let Some(log) = self.catalog.log(key.group) else { return };
         let view = self.load_view(key, &log).await;
         if let Some(view) = &view {
@@ -183,6 +186,8 @@ impl Replicas {
             logs.with_cursors.insert(key.group);
         }
         let can_elect = !lacks_majority && !logs.lost.contains_key(&key.group);
+        let is_new = logs.is_joining(key.group) || log.is_arriving_at(self.context.config().node);
+        let is_copy = is_new && findings.saved.is_learner;
         let Some(sleeper) = logs.sleeper(key.group) else { return };
         sleeper.record_bytes = findings.record_bytes;
         sleeper.saved = findings.saved;
@@ -199,6 +204,7 @@ impl Replicas {
                 drop(logs);
                 self.wake(key, sleep, Cause::Interruption { permits });
             }
+            Next::Wake { .. } if is_copy && queue != CheckQueue::Copies => logs.queue_for_copy(key.group, timing.now),
             Next::Wake { should_lead } => {
                 drop(logs);
                 if should_lead {
@@ -220,7 +226,7 @@ impl Replicas {
                 record_bytes: 0,
                 range: None,
                 reports_cursors: false,
-                saved: SavedState { is_applied: last.is_none(), is_only_voter: false },
+                saved: SavedState { is_applied: last.is_none(), is_only_voter: false, is_learner: last.is_none() },
                 votes: false,
             };
         };
@@ -228,6 +234,7 @@ impl Replicas {
         let is_applied = last.is_none() || view.applied() == last;
         let membership = view.membership();
         let votes = membership.is_settled_voter(key.replica);
+        let is_learner = !membership.is_voter(key.replica);
         let voters = membership.voters.iter().flatten().count();
         Findings {
             work: self.work_of(&view, log),
@@ -235,7 +242,7 @@ impl Replicas {
             record_bytes: view.record_bytes(),
             range: Some(self.range_of(&view, log)),
             reports_cursors: was_leader && view.local_cursors(|cursors| cursors.totals().count > 0),
-            saved: SavedState { is_applied, is_only_voter: is_applied && votes && voters == 1 },
+            saved: SavedState { is_applied, is_only_voter: is_applied && votes && voters == 1, is_learner },
             votes,
         }
     }

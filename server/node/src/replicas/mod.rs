@@ -57,7 +57,7 @@ use crate::comparisons::Comparisons;
 use crate::context::NodeContext;
 use crate::leadership::Leadership;
 use crate::reconcile_queue::ReconcileQueue;
-use crate::table::{ReplicaTable, RunState};
+use crate::table::{CheckQueue, ReplicaTable, RunState};
 
 pub(crate) use admission::QueueTimeout;
 pub use admission::WakeLane;
@@ -141,7 +141,9 @@ impl Replicas {
 
     /// Starts the task that checks sleeping replicas for work.
     pub(crate) fn spawn_checks(self: &Arc<Self>) {
-        self.context.spawn("sleep-checks", Arc::clone(self).run_checks());
+        for queue in CheckQueue::ALL {
+            self.context.spawn("sleep-checks", Arc::clone(self).run_checks(queue));
+        }
     }
 
     /// Number of times that a sleeping replica was started.

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quipu_protocol::LogId;
 use quipu_protocol::placement_policy::MIN_RATE;
 use quipu_protocol::v1::{LogConfig, PlacementPolicy};
+use quipu_protocol::{LogId, NodeId};
 
 use crate::cluster::{Cluster, batch, log_name};
 use crate::lost_disks::wait_until_settled;
@@ -115,4 +115,54 @@ async fn copy_ends_although_tiny_entries_arrive_faster_than_its_rate_allows() {
     cluster.ready(3).await;
     wait_until_settled(&cluster, 1, "orders").await;
     assert!(cluster.node(1).is_busy(), "the appends continue");
+}
+
+/// Returns four nodes whose copies are always slow, once node 4 is the target of a long move of each of `moves` logs. It
+/// is also a voter of the log `orders`.
+async fn cluster_with_long_moves(moves: usize) -> Cluster {
+    let mut cluster = Cluster::on_paused_clock(3).sleeping_after(Some(Duration::from_secs(1))).found().await;
+    let slow = PlacementPolicy { copy_rate: Some(MIN_RATE), ..PlacementPolicy::default() };
+    cluster.node(1).placement().change_policy(slow).await.expect("a valid policy");
+    let names: Vec<String> = (0..moves).map(|number| format!("moving-{number}")).collect();
+    for name in &names {
+        cluster.create(1, name, LogConfig::default()).await;
+        for _ in 0..20 {
+            cluster.append(name, &"x".repeat(500_000)).await;
+        }
+    }
+    let target = NodeId::new(cluster.join().await);
+    // A new log goes to the nodes with the fewest replicas.
+    cluster.create(1, "orders", LogConfig::default()).await;
+    for name in &names {
+        let name = log_name(name);
+        let begin = async || cluster.node(1).placement().move_log(&name, None, NodeId::new(1), target).await.ok();
+        cluster.eventually("a move begins", begin).await;
+    }
+    cluster
+}
+
+#[tokio::test(start_paused = true)]
+async fn restarted_target_of_long_moves_catches_up_with_its_other_logs_and_is_ready() {
+    let mut cluster = cluster_with_long_moves(Cluster::BACKGROUND_WAKE_UPS + 1).await;
+    let before = cluster.append("orders", "before").await;
+    cluster.catches_up(4, "orders", before.end()).await;
+    let log = cluster.leader("orders").await.1.key().group;
+    cluster.node(4).clone().shutdown().await;
+    cluster.kill(4);
+    cluster.append("orders", "missed").await;
+    let (leader, _) = cluster.leader("orders").await;
+    let sleeps =
+        async || cluster.running().all(|(_, node)| node.replicas().iter().all(|(id, ..)| *id != log)).then_some(());
+    cluster.eventually("the log sleeps", sleeps).await;
+
+    cluster.start(4).await;
+    cluster.ready(4).await;
+    let is_ready = async || (!cluster.node(4).readiness().has_absent_replicas()).then_some(());
+    cluster.eventually("no replica is absent", is_ready).await;
+    let last_entry = |node| {
+        let journal = cluster.node(node).journal();
+        let key = journal.replicas().into_iter().find(|key| key.group == log).expect("a replica");
+        journal.replica(key).expect("its state").last
+    };
+    assert_eq!(last_entry(4), last_entry(leader));
 }
