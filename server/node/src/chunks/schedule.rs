@@ -74,6 +74,14 @@ impl Schedule {
         self.due.insert((at, log));
     }
 
+    /// Moves a scheduled check of `log` before all others, unless it waits after a failure.
+    fn prefer(&mut self, log: LogId) {
+        let is_waiting = |tracked: &Tracked| tracked.due_at.is_some() && tracked.retry_delay.is_zero();
+        if self.logs.get(&log).is_some_and(is_waiting) {
+            self.add(log, Duration::ZERO);
+        }
+    }
+
     /// Ends the running check, and begins the next one if it is due.
     pub(super) fn next(&mut self, now: Duration) -> Next {
         self.now = now;
@@ -130,6 +138,11 @@ impl Drop for Pinning<'_> {
 }
 
 impl Chunks {
+    /// Lets the next check of `log` go before those of slow copies, because the node's readiness waits for it.
+    pub(crate) fn prefer(&self, log: LogId) {
+        self.schedule.lock().prefer(log);
+    }
+
     /// Records the current state of `view`, and schedules a check if its checkpoints, archive or pins have changed.
     /// Also permits the replica to purge the entries of an archive that an earlier check has found complete.
     pub(crate) fn follow(&self, view: &LogView) {
@@ -195,5 +208,30 @@ impl Chunks {
     /// Changes the progress of `log`, if it is known.
     pub(super) fn update(&self, log: LogId, change: impl FnOnce(&mut Tracked)) {
         self.schedule.lock().logs.entry(log).and_modify(change);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn preferred_check_goes_first_unless_its_last_one_has_failed() {
+        let now = Duration::from_secs(10);
+        let logs = [1, 2, 3].map(LogId::new);
+        let mut schedule = Schedule::default();
+        for log in logs {
+            schedule.logs.insert(log, Tracked::default());
+            schedule.add(log, now);
+        }
+        schedule.logs.get_mut(&logs[1]).unwrap().retry_delay = Duration::from_secs(1);
+        schedule.prefer(logs[1]);
+        schedule.prefer(logs[2]);
+
+        let mut order = Vec::new();
+        while let Next::Check(log, _) = schedule.next(now) {
+            order.push(log.get());
+        }
+        assert_eq!(order, [3, 1, 2]);
     }
 }

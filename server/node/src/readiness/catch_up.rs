@@ -158,8 +158,11 @@ impl Readiness {
     /// Ends the absence of a replica that lacks no entries, once it has applied them and has its chunks. An awake
     /// replica stays absent while the disk is full.
     fn end_absence_if_applied(&self, key: ReplicaKey, targets: &mut Targets, min_target: u64) {
-        if !self.has_applied(key, targets, min_target) || !self.chunks.has_checked_all(key.group) {
+        if !self.has_applied(key, targets, min_target) {
             return;
+        }
+        if !self.chunks.has_checked_all(key.group) {
+            return self.chunks.prefer(key.group);
         }
         let has_space = self.context.journal().low_space().is_none();
         let mut logs = self.table.lock();
