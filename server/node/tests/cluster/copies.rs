@@ -42,14 +42,15 @@ async fn replace_disk_beside_appends(cluster: &mut Cluster, name: &str, pause: D
     let (leader, _) = cluster.leader(name).await;
     let node = cluster.node(leader).clone();
     let name = log_name(name);
-    tokio::spawn(async move {
+    let appends = async move {
         // Each lookup keeps the log awake.
         while let Ok(replica) = node.log(&name).await
             && replica.append(batch(&[b"fresh"])).await.is_ok()
         {
             tokio::time::sleep(pause).await;
         }
-    });
+    };
+    cluster.environment.tasks.spawn("appends", Box::pin(appends)).detach();
     let are_busy = async || cluster.running().all(|(_, node)| node.is_busy()).then_some(());
     cluster.eventually("the nodes are busy", are_busy).await;
     cluster.start(3).await;
