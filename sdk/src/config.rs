@@ -33,7 +33,8 @@ pub struct ClientConfig {
     /// Longest wait before the second attempt. It doubles with each further attempt. Each wait is
     /// drawn between half of the longest and all of it. Default: 20 ms, at least 1 ms.
     pub retry_backoff: Duration,
-    /// Longest wait between two attempts. Default: 500 ms, at least `retry_backoff`.
+    /// Longest wait between two attempts. The time that the failed ones took counts towards it. Default: 500 ms, at least
+    /// `retry_backoff`.
     pub retry_backoff_max: Duration,
     /// Interval of probes on an idle connection. The connection is closed if a probe is not
     /// answered within the same time. Default: 5 s, at least 1 ms.

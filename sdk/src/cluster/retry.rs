@@ -29,6 +29,8 @@ pub(crate) struct RetryLoop {
     backoff: Backoff,
     /// Time at which the operation first asked for an address. `limit` counts from then.
     started: Option<Duration>,
+    /// Time of the first attempt of the current round.
+    round_started: Option<Duration>,
     /// Time at which the backoff ends and the next round begins.
     resume_at: Option<Duration>,
     /// Least wait before the next round, as a node has requested it.
@@ -62,6 +64,7 @@ impl RetryLoop {
             round: RetryRound::default(),
             backoff,
             started: None,
+            round_started: None,
             resume_at: None,
             retry_after: Duration::ZERO,
             attempts: 0,
@@ -81,7 +84,8 @@ impl RetryLoop {
     /// 1. If the round has a node that was not tried, it returns that one.
     /// 2. Otherwise the round is over. It fails if the nodes agree that the log is unknown, if another cluster has
     ///    replaced the client's, or if the time is up.
-    /// 3. It begins the next round, after a backoff.
+    /// 3. It begins the next round, after a backoff. That counts from the start of the last round: if the nodes have held
+    ///    the request for longer, a further wait would spare them nothing.
     pub(crate) async fn next_address(&mut self) -> Result<String, CallError> {
         let started = *self.started.get_or_insert(self.cluster.now());
         loop {
@@ -94,6 +98,7 @@ impl RetryLoop {
                 let candidates = self.cluster.directory.lock().responsive_first(&self.target, turn, self.cluster.now());
                 if let Some(address) = self.round.next(candidates) {
                     self.attempts += 1;
+                    self.round_started.get_or_insert(self.cluster.now());
                     return Ok(address);
                 }
             }
@@ -124,7 +129,8 @@ impl RetryLoop {
             self.is_first_round = false;
             let requested_wait = std::mem::take(&mut self.retry_after);
             let backoff = self.backoff.next(&*self.cluster.environment.random);
-            self.resume_at = Some(now + requested_wait + backoff);
+            let backoff_end = self.round_started.take().unwrap_or(now) + backoff;
+            self.resume_at = Some(backoff_end.max(now) + requested_wait);
         }
     }
 
@@ -313,6 +319,7 @@ impl RetryLoop {
         self.round.restart();
         self.backoff.reset();
         self.started = None;
+        self.round_started = None;
         self.resume_at = None;
         self.retry_after = Duration::ZERO;
         self.attempts = 0;
@@ -324,5 +331,35 @@ impl RetryLoop {
         self.is_first_round = true;
         self.unknown_log = None;
         self.other_cluster = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_protocol::v1;
+
+    use super::*;
+    use crate::ClientConfig;
+    use crate::cluster::error_class::ended;
+
+    #[tokio::test(start_paused = true)]
+    async fn time_that_a_node_has_held_a_request_counts_towards_the_backoff() {
+        const ADDRESS: &str = "node-1:7001";
+        let backoff = Duration::from_secs(2);
+        let config = ClientConfig::new([ADDRESS]).retry_backoff(backoff).retry_backoff_max(backoff);
+        let cluster = Cluster::new(config, quipu_fakes::environment(1)).unwrap();
+        cluster.on_status(ADDRESS, &v1::StatusResponse { cluster_id: 1, ..Default::default() }).unwrap();
+        let mut retry = RetryLoop::new(Arc::clone(&cluster), Target::Any, None);
+        assert!(retry.next_address().await.is_ok());
+        let mut wait_after_failure = async |held_for| {
+            cluster.environment.clock.sleep(held_for).await;
+            assert!(retry.failed(ADDRESS, ended(ADDRESS)).is_ok());
+            let failed_at = cluster.now();
+            assert!(retry.next_address().await.is_ok());
+            cluster.now() - failed_at
+        };
+
+        assert!(wait_after_failure(Duration::ZERO).await >= backoff / 2);
+        assert_eq!(wait_after_failure(backoff).await, Duration::ZERO);
     }
 }
