@@ -170,14 +170,15 @@ impl Catalog {
             0 => format!("without node {id}, too few active nodes would be left for"),
             _ => format!("no other node can take node {id}'s replica of"),
         };
-        let advice = match others.iter().find(|node| !reachable.contains(node)) {
-            Some(silent) if self.replicas_on(id) > 0 => {
-                format!("node {silent} does not answer: try again once it does, or add or resume a node")
-            }
-            _ => "start, add or resume a node, or lower the number of replicas with `quipu log alter --replicas`"
-                .to_owned(),
+        let silence = match others.iter().find(|node| !reachable.contains(node)) {
+            Some(silent) if self.replicas_on(id) > 0 => format!(" while node {silent} does not answer"),
+            _ => String::new(),
         };
-        let reason = format!("{shortage} {}{more}: {advice}", names.join(", "));
+        let reason = format!(
+            "{shortage} {}{more}{silence}: start, add or resume a node, or lower the number of replicas with \
+             `quipu log alter --replicas`",
+            names.join(", ")
+        );
         Err(ApiError::invalid_argument("node", reason))
     }
 
