@@ -129,12 +129,17 @@ pub(crate) struct Sleeper {
     pub(crate) record_bytes: u64,
     /// The replica's range. Known after the first check, or the first read.
     pub(crate) range: Option<SleepingRange>,
-    /// Time of the next check.
-    check_at: Option<Duration>,
-    /// The queue in which it waits for that check.
-    queue: CheckQueue,
+    check: PlannedCheck,
     /// Known after the first check.
     usage: SleepingUsage,
+}
+
+/// The next check of a sleeping replica.
+#[derive(Debug, Default)]
+struct PlannedCheck {
+    /// Its time; `None` if none is scheduled.
+    at: Option<Duration>,
+    queue: CheckQueue,
 }
 
 /// Facts about the entries of a sleeping replica, which its saved state proves.
@@ -468,7 +473,7 @@ impl LocalReplicas {
     fn clear_row(&mut self, log: LogId) {
         self.active.remove(&log);
         if let Some(sleeper) = self.asleep.remove(&log) {
-            self.checks[sleeper.queue as usize].remove(&(sleeper.check_at.unwrap_or_default(), log));
+            self.checks[sleeper.check.queue as usize].remove(&(sleeper.check.at.unwrap_or_default(), log));
             self.sizes.remove(&(sleeper.usage.bytes, log));
             self.with_cursors.remove(&log);
             self.views.remove(&log);
@@ -488,26 +493,26 @@ impl LocalReplicas {
     /// Schedules a check of `log` if it sleeps, unless an earlier one is scheduled.
     pub(crate) fn schedule_check(&mut self, log: LogId, at: Duration) {
         let Some(sleeper) = self.asleep.get_mut(&log) else { return };
-        if sleeper.check_at.is_some_and(|before| before <= at) {
+        if sleeper.check.at.is_some_and(|before| before <= at) {
             return;
         }
-        let checks = &mut self.checks[sleeper.queue as usize];
-        if let Some(before) = sleeper.check_at.replace(at) {
+        let checks = &mut self.checks[sleeper.check.queue as usize];
+        if let Some(before) = sleeper.check.at.replace(at) {
             checks.remove(&(before, log));
         }
         checks.insert((at, log));
         if checks.first() == Some(&(at, log)) {
-            self.signals.checks[sleeper.queue as usize].notify_one();
+            self.signals.checks[sleeper.check.queue as usize].notify_one();
         }
     }
 
     /// Lets `log` wait for its turn among the copies, if it sleeps.
     pub(crate) fn queue_for_copy(&mut self, log: LogId, now: Duration) {
         let Some(sleeper) = self.asleep.get_mut(&log) else { return };
-        if let Some(before) = sleeper.check_at.take() {
-            self.checks[sleeper.queue as usize].remove(&(before, log));
+        if let Some(before) = sleeper.check.at.take() {
+            self.checks[sleeper.check.queue as usize].remove(&(before, log));
         }
-        sleeper.queue = CheckQueue::Copies;
+        sleeper.check.queue = CheckQueue::Copies;
         self.schedule_check(log, now);
     }
 
@@ -520,7 +525,7 @@ impl LocalReplicas {
         }
         checks.pop_first();
         let sleeper = self.asleep.get_mut(&log).expect("only sleeping replicas have checks");
-        sleeper.check_at = None;
+        sleeper.check.at = None;
         NextCheck::Due(ReplicaKey { group: log, replica: sleeper.replica }, sleeper.sleep)
     }
 

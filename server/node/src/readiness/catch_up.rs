@@ -106,7 +106,7 @@ impl Readiness {
         }
     }
 
-    /// Returns true if the replica has no vote, has space for its copy, and would hear of a change of its role.
+    /// Returns true if the replica has no vote, has space for its copy, and its node has a current catalog.
     fn is_healthy_learner(&self, key: ReplicaKey) -> bool {
         let knows_catalog = self.had_majority_within(LogId::CATALOG, self.context.config().group.election_max);
         if !knows_catalog || self.context.journal().low_space().is_some() {
