@@ -88,7 +88,8 @@ fn drain_is_refused_if_no_node_that_answers_can_take_a_replica() {
     let mut story = Story::founded(4);
     story.created("orders", 3);
     story.created("single", 1);
-    is_refused(story.turns(1, NodePhase::Draining, &[1, 2, 3]), "node 1's replica of orders:");
+    let reason = "node 1's replica of orders while node 4 does not answer:";
+    is_refused(story.turns(1, NodePhase::Draining, &[1, 2, 3]), reason);
     is_refused(story.turns(1, NodePhase::Removing, &[1]), "no active node other than node 1 answers");
     assert_eq!(story.turns(1, NodePhase::Draining, &[1, 2, 3, 4]), Ok(true));
     is_refused(story.turns(2, NodePhase::Draining, &[1, 2, 3, 4]), "node 2's replica of orders:");
