@@ -1,4 +1,4 @@
-//! What a log store shares with the connections that copy its log to new replicas: its growth, and their next read.
+//! Supports the copies of a log to new replicas: counts the appended entries, and records where a copy reads next.
 //!
 //! openraft does not say for which replica it reads, so the connection to a learner announces its next read here. Only
 //! that read yields to commits: a commit may depend on any entry that a voter lacks.
