@@ -7,6 +7,8 @@ use std::path::PathBuf;
 use quipu_sdk::{CheckpointError, ChunkSize, Digest, LogConfig, LogId, Offset};
 use quipu_tests::{Cluster, Command, Node, eventually, quipu};
 
+use crate::nodes::{nodes_of, one_replica};
+
 /// Bytes that look random, and follow from `seed`.
 pub(crate) fn state(seed: u64, bytes: u64) -> Vec<u8> {
     let hash = |number: u64| *Digest::of(&(u128::from(seed) << 64 | u128::from(number)).to_le_bytes()).as_bytes();
@@ -225,6 +227,54 @@ async fn restarted_voter_fetches_a_missed_checkpoint_without_the_copy_rate() {
 
     node.start();
     all_have(&cluster, id, &all).await;
+}
+
+/// Moves logs with checkpoints to `target`, and returns once their copies have begun. These take many minutes.
+async fn begin_slow_copies(cluster: &Cluster, target: &Node) {
+    cluster.quipu(["node", "policy", "--copy-rate", "100kB"]).succeeds().await;
+    let mut moving = Vec::new();
+    for number in 0..18 {
+        let name = format!("moving-{number}");
+        let log = cluster.create_with(&name, one_replica()).await;
+        let home = nodes_of(cluster, &name).await[0];
+        if home != target.id().get() {
+            cluster.client().checkpoints(&log).put(Offset::ZERO, &state(number, 4 << 20)).await.expect("is committed");
+            moving.push((name, home));
+        }
+    }
+    for (name, home) in &moving {
+        let (from, to) = (home.to_string(), target.id().to_string());
+        cluster.quipu(["log", "move", name, "--from", &from, "--to", &to, "--no-wait"]).succeeds().await;
+    }
+    let (first, _) = &moving[0];
+    let first = cluster.describe(first).await.log.id;
+    let has_begun = async || if chunks(target, first).is_empty() { Err("no chunk".to_owned()) } else { Ok(()) };
+    eventually("the first copy has begun", has_begun).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn voter_fetches_and_removes_chunks_while_its_node_copies_other_logs_slowly() {
+    let cluster = Cluster::start(3).await;
+    let log = cluster.create_with("orders", LogConfig::default().keep_checkpoints(1)).await;
+    let id = cluster.describe("orders").await.log.id;
+    let checkpoints = cluster.client().checkpoints(&log);
+    let target = cluster.node(3);
+    begin_slow_copies(&cluster, target).await;
+
+    target.kill();
+    let missed = checkpoints.put(Offset::ZERO, &state(100, 1 << 20)).await.expect("is committed").checkpoint;
+    let of_missed = chunks(cluster.leader_of("orders").await, id);
+    target.start();
+    all_have(&cluster, id, &of_missed).await;
+
+    // This checkpoint replaces the missed one, at a time when the replica has caught up.
+    checkpoints.put(Offset::ZERO, &state(101, 1 << 20)).await.expect("is committed");
+    eventually("the root of the missed checkpoint is removed", async || {
+        let has_it = chunks(target, id).contains(&missed.root.to_string());
+        if has_it { Err("the node has it".to_owned()) } else { Ok(()) }
+    })
+    .await;
+    cluster.quipu(["status"]).succeeds().await.shows("moves from node");
 }
 
 #[tokio::test(flavor = "multi_thread")]

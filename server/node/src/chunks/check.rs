@@ -25,25 +25,36 @@ const REMOVALS_AT_ONCE: usize = 256;
 /// Number of chunks up to which a change of a tiered log counts as a new index. A rewrite usually changes no more.
 const INDEX_CHUNKS: usize = 8;
 
+/// The speed at which a check fetches chunks.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Pace {
+    /// For a voter. Its node's readiness and the purging of its entries may wait for the chunks.
+    Unlimited,
+    /// For a new replica, as long as it is one.
+    CopyRate,
+}
+
 impl ChunkReplication {
     /// Checks the chunks of `log`, and updates their size even if that fails.
-    pub(super) async fn check(&self, log: LogId, state: &ChunkOwners) -> Result<(), ChunkError> {
-        let is_deleted = self.catalog.view(|catalog| catalog.is_deleted(log)) == Some(true);
-        let outcome = if is_deleted || self.catalog.is_elsewhere(log) {
-            self.remove_all(log).await
-        } else {
-            self.complete(log, state).await
-        };
+    pub(super) async fn check(&self, log: LogId, state: &ChunkOwners, pace: Pace) -> Result<(), ChunkError> {
+        let outcome =
+            if self.is_gone(log) { self.remove_all(log).await } else { self.complete(log, state, pace).await };
         self.chunks.measure(log).await?;
         outcome
     }
 
-    /// Returns true if this node's replica of `log` is no new one, and may have missed something.
-    fn is_returning_voter(&self, log: LogId) -> bool {
+    /// Returns true if `log` was deleted, or has no replica on this node any more.
+    fn is_gone(&self, log: LogId) -> bool {
+        let is_deleted = self.catalog.view(|catalog| catalog.is_deleted(log)) == Some(true);
+        is_deleted || self.catalog.is_elsewhere(log)
+    }
+
+    /// Returns true if this node's replica of `log` is the target of a move, or replaces a lost one.
+    pub(super) fn is_new_replica(&self, log: LogId) -> bool {
         let here = self.context.config().node;
         let is_arriving = self.catalog.log(log).is_some_and(|log| log.is_arriving_at(here));
-        let logs = self.table.lock();
-        logs.returning.contains(&log) && !logs.is_joining(log) && !is_arriving
+        let is_joining = self.table.lock().is_joining(log);
+        (is_arriving || is_joining) && !self.is_gone(log)
     }
 
     async fn remove_all(&self, log: LogId) -> Result<(), ChunkError> {
@@ -64,14 +75,14 @@ impl ChunkReplication {
     /// 3. Remove the other chunks, unless they are pinned or the state is too old to decide that.
     /// 4. Fetch the named chunks that are missing or damaged, and fsync them.
     /// 5. Record the result. It lets the replica become a voter, and purge the entries of its archive.
-    async fn complete(&self, log: LogId, state: &ChunkOwners) -> Result<(), ChunkError> {
+    async fn complete(&self, log: LogId, state: &ChunkOwners, pace: Pace) -> Result<(), ChunkError> {
         let chunks = &self.chunks;
         let last = state.last_pin();
         let running = state.running().to_vec();
         let newest = state.root_ids().into_iter().max().unwrap_or_default();
         let may_remove = chunks.on_disk(move |store| store.begin_collection(log, last, &running, newest)).await?;
 
-        let mut check = Check { fetcher: self.fetcher(log), named: BTreeSet::new(), lost: Vec::new() };
+        let mut check = Check { fetcher: self.fetcher(log), pace, named: BTreeSet::new(), lost: Vec::new() };
         check.read_lists(state).await?;
         let (stored, damaged) = chunks.on_disk(move |store| Ok((store.list(log)?, store.damaged(log)))).await?;
 
@@ -99,6 +110,7 @@ impl ChunkReplication {
 /// The work of one check.
 struct Check<'a> {
     fetcher: Fetcher<'a>,
+    pace: Pace,
     /// The chunks that the roots name, including the roots and lists themselves. Chunks below a lost list are unknown.
     named: BTreeSet<Digest>,
     /// Chunks that no replica has.
@@ -143,12 +155,18 @@ impl Check<'_> {
         if data.is_none() {
             self.lost.push(hash);
         }
-        let Fetcher { owner, log, .. } = self.fetcher;
-        let chunk = Volume { bytes: data.as_ref().map_or(0, Bytes::len) as u64, entries: 0 };
-        // The node is not ready until its voters have caught up, so they wait for no rate limit.
-        let is_peer_busy = || (!owner.is_returning_voter(log)).then_some(false);
-        owner.context.peers().copy_pace().admit(owner.context.clock(), chunk, is_peer_busy).await;
+        if self.pace == Pace::CopyRate {
+            self.wait_for_copy_rate(data.as_ref().map_or(0, Bytes::len)).await;
+        }
         Ok(data)
+    }
+
+    /// Waits until the copy rate allows a chunk of `bytes`, or the replica is no longer new.
+    async fn wait_for_copy_rate(&self, bytes: usize) {
+        let Fetcher { owner, log, .. } = self.fetcher;
+        let chunk = Volume { bytes: bytes as u64, entries: 0 };
+        let is_peer_busy = || owner.is_new_replica(log).then_some(false);
+        owner.context.peers().copy_pace().admit(owner.context.clock(), chunk, is_peer_busy).await;
     }
 
     /// Restores the `missing` chunks. Returns false, and schedules another check, if that takes too long.

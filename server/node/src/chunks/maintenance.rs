@@ -3,7 +3,7 @@
 //! ```text
 //!   watch:        the state of a log has changed ─┐
 //!   count_files:  a chunk has disappeared ────────┼▶ schedule ─▶ run_checks: one log at a time
-//!   scrub:        a chunk is damaged ─────────────┘
+//!   scrub:        a chunk is damaged ─────────────┘                 └▶ run_copies: one new replica at a time
 //! ```
 
 use std::sync::Arc;
@@ -11,7 +11,9 @@ use std::time::Duration;
 
 use quipu_protocol::LogId;
 use quipu_raft::RateLimiter;
+use quipu_state::log::ChunkOwners;
 
+use super::check::Pace;
 use super::schedule::Next;
 use super::{ChunkError, ChunkReplication};
 use crate::config::MIN_SCRUB_INTERVAL;
@@ -45,7 +47,7 @@ impl ChunkReplication {
         }
     }
 
-    /// Runs the checks that are due, one at a time.
+    /// Runs the checks that are due, one at a time. Passes those of new replicas to [`run_copies`](Self::run_copies).
     pub(super) async fn run_checks(self: Arc<Self>) {
         let chunks = &self.chunks;
         let clock = self.context.clock();
@@ -60,15 +62,44 @@ impl ChunkReplication {
         loop {
             let next = chunks.schedule.lock().next(clock.monotonic());
             match next {
-                Next::Check(log, state) => match self.check(log, &state).await {
-                    Ok(()) => chunks.update(log, |tracked| tracked.retry_delay = Duration::ZERO),
-                    Err(error) => self.retry_later(log, &error),
-                },
+                Next::Due(log) if self.is_new_replica(log) => {
+                    chunks.schedule.lock().queue_copy(log);
+                    chunks.has_copy.notify_one();
+                }
+                Next::Due(log) => {
+                    let state = chunks.schedule.lock().begin(log);
+                    if let Some(state) = state {
+                        self.check_or_retry_later(log, &state, Pace::Unlimited).await;
+                    }
+                }
                 Next::Wait(left) => {
                     let _ = clock.timeout(left, chunks.is_due.notified()).await;
                 }
                 Next::Idle => chunks.is_due.notified().await,
             }
+        }
+    }
+
+    /// Runs the checks of new replicas, one at a time and at the copy rate.
+    pub(super) async fn run_copies(self: Arc<Self>) {
+        let chunks = &self.chunks;
+        loop {
+            let next = chunks.schedule.lock().begin_copy();
+            let Some((log, state)) = next else {
+                chunks.has_copy.notified().await;
+                continue;
+            };
+            self.check_or_retry_later(log, &state, Pace::CopyRate).await;
+            chunks.schedule.lock().end_copy();
+            // The turn may have scheduled a further check.
+            chunks.is_due.notify_one();
+        }
+    }
+
+    async fn check_or_retry_later(&self, log: LogId, state: &ChunkOwners, pace: Pace) {
+        match self.check(log, state, pace).await {
+            Ok(()) => self.chunks.update(log, |tracked| tracked.retry_delay = Duration::ZERO),
+            Err(error) => self.retry_later(log, &error),
         }
     }
 

@@ -89,6 +89,7 @@ impl ChunkReplication {
     pub(crate) fn spawn_tasks(self: &Arc<Self>) {
         self.context.spawn("chunk-watch", Arc::clone(self).watch());
         self.context.spawn("chunk-maintenance", Arc::clone(self).run_checks());
+        self.context.spawn("chunk-copies", Arc::clone(self).run_copies());
         self.context.spawn("chunk-count", Arc::clone(self).count_files());
         self.context.spawn("chunk-scrub", Arc::clone(self).scrub());
     }
@@ -147,6 +148,8 @@ pub(crate) struct Chunks {
     schedule: Mutex<schedule::Schedule>,
     /// Notified when a check becomes due.
     is_due: Notify,
+    /// Notified when a copy begins to wait for its turn.
+    has_copy: Notify,
     /// Total for [`ChunkCounters::fetched_bytes`].
     fetched_bytes: AtomicU64,
     /// Total for [`ChunkCounters::removed`].
@@ -166,6 +169,7 @@ impl Chunks {
             securing: Semaphore::new(MAX_SERVED_CALLS),
             schedule: Mutex::default(),
             is_due: Notify::new(),
+            has_copy: Notify::new(),
             fetched_bytes: AtomicU64::new(0),
             removed: AtomicU64::new(0),
         }

@@ -2,6 +2,17 @@
 //!
 //! A check is due when the node starts, and when the checkpoints or the archive of a log have changed. So is one when a
 //! chunk is damaged or has disappeared, and when the log was deleted.
+//!
+//! The check of a new replica is a *copy*: it waits for the copy rate, which can take hours. So copies have their own
+//! queue and their own task, and delay no other check.
+//!
+//! ```text
+//!   due ─▶ is the replica new? ─ no ──▶ checked at once
+//!    ▲              └─────────── yes ─▶ copies ─▶ one turn ─┐
+//!    └────────────────── not done yet ──────────────────────┘
+//! ```
+//!
+//! Invariant: a log has at most one running check.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,8 +29,12 @@ pub(super) struct Schedule {
     logs: BTreeMap<LogId, Tracked>,
     /// Times and logs of the checks that are due.
     due: BTreeSet<(Duration, LogId)>,
-    /// The log whose check is running.
+    /// The log whose check is running, unless that check is a copy.
     current: Option<LogId>,
+    /// The copies that wait for their turn, by the time at which they began to wait.
+    copies: BTreeSet<(Duration, LogId)>,
+    /// The log whose copy has its turn.
+    current_copy: Option<LogId>,
     /// Time of the last call of [`next`](Self::next). New checks are scheduled for this time, so that they run after
     /// the checks that were overdue by then.
     now: Duration,
@@ -40,13 +55,22 @@ pub(super) struct Tracked {
     pub(super) archived_end: Offset,
     /// Time of this log's entry in [`Schedule::due`], if it has one.
     due_at: Option<Duration>,
+    /// Time of this log's entry in [`Schedule::copies`], if it has one.
+    queued_at: Option<Duration>,
     /// Pause after the last failed check; zero after a success.
     pub(super) retry_delay: Duration,
 }
 
+impl Tracked {
+    fn is_scheduled(&self) -> bool {
+        self.due_at.is_some() || self.queued_at.is_some()
+    }
+}
+
 /// The next step of the task that checks chunks.
+#[derive(Debug, PartialEq)]
 pub(super) enum Next {
-    Check(LogId, ChunkOwners),
+    Due(LogId),
     /// The next check is due after this time.
     Wait(Duration),
     /// No check is scheduled.
@@ -74,15 +98,8 @@ impl Schedule {
         self.due.insert((at, log));
     }
 
-    /// Moves a scheduled check of `log` before all others, unless it waits after a failure.
-    fn prefer(&mut self, log: LogId) {
-        let is_waiting = |tracked: &Tracked| tracked.due_at.is_some() && tracked.retry_delay.is_zero();
-        if self.logs.get(&log).is_some_and(is_waiting) {
-            self.add(log, Duration::ZERO);
-        }
-    }
-
-    /// Ends the running check, and begins the next one if it is due.
+    /// Ends the running check, and returns the next one if it is due. The caller then [begins](Self::begin) that check, or
+    /// [queues](Self::queue_copy) it.
     pub(super) fn next(&mut self, now: Duration) -> Next {
         self.now = now;
         self.current = None;
@@ -91,15 +108,54 @@ impl Schedule {
             return Next::Wait(at - now);
         }
         self.due.pop_first();
-        let tracked = self.logs.entry(log).or_default();
-        tracked.due_at = None;
+        self.logs.entry(log).or_default().due_at = None;
         self.current = Some(log);
-        Next::Check(log, tracked.state.clone())
+        Next::Due(log)
+    }
+
+    /// Begins the check of a replica that is not new, and returns its state. If a copy of `log` still has its turn, the
+    /// check is postponed until that turn ends.
+    pub(super) fn begin(&mut self, log: LogId) -> Option<ChunkOwners> {
+        if self.current_copy == Some(log) {
+            self.queue_copy(log);
+            return None;
+        }
+        self.remove_from_copies(log);
+        Some(self.logs.entry(log).or_default().state.clone())
+    }
+
+    /// Lets `log` wait for a turn among the copies. It keeps its place if it waits already.
+    pub(super) fn queue_copy(&mut self, log: LogId) {
+        let tracked = self.logs.entry(log).or_default();
+        let queued_at = *tracked.queued_at.get_or_insert(self.now);
+        self.copies.insert((queued_at, log));
+    }
+
+    /// Begins the turn of the copy that has waited longest, and returns its log and its state.
+    pub(super) fn begin_copy(&mut self) -> Option<(LogId, ChunkOwners)> {
+        let &(_, log) = self.copies.first()?;
+        self.remove_from_copies(log);
+        self.current_copy = Some(log);
+        Some((log, self.logs.entry(log).or_default().state.clone()))
+    }
+
+    /// Ends the turn of a copy. A check of its log that was postponed meanwhile becomes due.
+    pub(super) fn end_copy(&mut self) {
+        let Some(log) = self.current_copy.take() else { return };
+        if self.remove_from_copies(log) {
+            self.add(log, self.now);
+        }
+    }
+
+    /// Returns true if `log` was waiting among the copies.
+    fn remove_from_copies(&mut self, log: LogId) -> bool {
+        let queued_at = self.logs.get_mut(&log).and_then(|tracked| tracked.queued_at.take());
+        queued_at.is_some_and(|at| self.copies.remove(&(at, log)))
     }
 
     /// Forgets a log whose chunks were removed, unless it has been scheduled again meanwhile.
     pub(super) fn forget(&mut self, log: LogId) {
-        if self.logs.get(&log).is_some_and(|tracked| tracked.due_at.is_none()) {
+        if self.logs.get(&log).is_some_and(|tracked| !tracked.is_scheduled()) {
             self.logs.remove(&log);
         }
     }
@@ -112,7 +168,7 @@ impl Schedule {
     /// does not cut that check's retry delay short.
     pub(super) fn expected_files(&self, log: LogId) -> usize {
         match self.logs.get(&log) {
-            Some(tracked) if tracked.due_at.is_none() => tracked.named,
+            Some(tracked) if !tracked.is_scheduled() => tracked.named,
             _ => 0,
         }
     }
@@ -138,9 +194,13 @@ impl Drop for Pinning<'_> {
 }
 
 impl Chunks {
-    /// Lets the next check of `log` go before those of slow copies, because the node's readiness waits for it.
-    pub(crate) fn prefer(&self, log: LogId) {
-        self.schedule.lock().prefer(log);
+    /// Decides again if `log` belongs among the copies, if it waits there. After a start, an outdated catalog can make a
+    /// voter appear new.
+    pub(crate) fn reconsider_copy(&self, log: LogId) {
+        let is_queued = self.schedule.lock().logs.get(&log).is_some_and(|tracked| tracked.queued_at.is_some());
+        if is_queued {
+            self.check_soon(log);
+        }
     }
 
     /// Records the current state of `view`, and schedules a check if its checkpoints, archive or pins have changed.
@@ -194,7 +254,8 @@ impl Chunks {
 
     pub(super) fn backlog(&self) -> Backlog {
         let schedule = self.schedule.lock();
-        let logs: BTreeSet<LogId> = schedule.due.iter().map(|(_, log)| *log).chain(schedule.current).collect();
+        let waiting = schedule.due.iter().chain(&schedule.copies).map(|(_, log)| *log);
+        let logs: BTreeSet<LogId> = waiting.chain(schedule.current).chain(schedule.current_copy).collect();
         let tracked = logs.iter().filter_map(|log| schedule.logs.get(log));
         Backlog { missing_chunks: tracked.map(|tracked| tracked.missing).sum(), logs: logs.len() }
     }
@@ -215,23 +276,59 @@ impl Chunks {
 mod tests {
     use super::*;
 
-    #[test]
-    fn preferred_check_goes_first_unless_its_last_one_has_failed() {
-        let now = Duration::from_secs(10);
-        let logs = [1, 2, 3].map(LogId::new);
-        let mut schedule = Schedule::default();
-        for log in logs {
-            schedule.logs.insert(log, Tracked::default());
-            schedule.add(log, now);
-        }
-        schedule.logs.get_mut(&logs[1]).unwrap().retry_delay = Duration::from_secs(1);
-        schedule.prefer(logs[1]);
-        schedule.prefer(logs[2]);
+    const SECOND: Duration = Duration::from_secs(1);
 
-        let mut order = Vec::new();
-        while let Next::Check(log, _) = schedule.next(now) {
-            order.push(log.get());
+    /// Makes a check of `log` due at `now`, and takes it from the schedule.
+    fn take_due(schedule: &mut Schedule, log: LogId, now: Duration) {
+        schedule.logs.entry(log).or_default();
+        schedule.add(log, now);
+        assert_eq!(schedule.next(now), Next::Due(log));
+    }
+
+    fn next_copy(schedule: &mut Schedule) -> Option<LogId> {
+        schedule.end_copy();
+        schedule.begin_copy().map(|(log, _)| log)
+    }
+
+    #[test]
+    fn copy_keeps_its_place_when_its_log_changes() {
+        let [first, second] = [2, 1].map(LogId::new);
+        let mut schedule = Schedule::default();
+        for (log, seconds) in [(first, 1), (second, 2), (first, 3)] {
+            take_due(&mut schedule, log, seconds * SECOND);
+            schedule.queue_copy(log);
         }
-        assert_eq!(order, [3, 1, 2]);
+        assert_eq!([(); 3].map(|()| next_copy(&mut schedule)), [Some(first), Some(second), None]);
+    }
+
+    #[test]
+    fn replica_that_is_no_longer_new_leaves_the_copies() {
+        let log = LogId::new(1);
+        let mut schedule = Schedule::default();
+        take_due(&mut schedule, log, SECOND);
+        schedule.queue_copy(log);
+
+        take_due(&mut schedule, log, SECOND);
+        assert!(schedule.begin(log).is_some());
+        assert_eq!(next_copy(&mut schedule), None);
+    }
+
+    #[test]
+    fn check_waits_for_the_running_copy_of_its_own_log_only() {
+        let [copied, other] = [1, 2].map(LogId::new);
+        let mut schedule = Schedule::default();
+        for log in [copied, other] {
+            take_due(&mut schedule, log, SECOND);
+            schedule.queue_copy(log);
+        }
+        assert_eq!(next_copy(&mut schedule), Some(copied));
+
+        take_due(&mut schedule, copied, SECOND);
+        assert!(schedule.begin(copied).is_none());
+        assert_eq!(schedule.next(SECOND), Next::Idle);
+
+        assert_eq!(next_copy(&mut schedule), Some(other));
+        assert_eq!(schedule.next(SECOND), Next::Due(copied));
+        assert!(schedule.begin(copied).is_some());
     }
 }

@@ -162,7 +162,8 @@ impl Readiness {
             return;
         }
         if !self.chunks.has_checked_all(key.group) {
-            return self.chunks.prefer(key.group);
+            self.chunks.reconsider_copy(key.group);
+            return;
         }
         let has_space = self.context.journal().low_space().is_none();
         let mut logs = self.table.lock();
