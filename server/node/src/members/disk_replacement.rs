@@ -158,7 +158,10 @@ impl Members {
         let waiting = match waiting.as_slice() {
             [only] if disk.is_none_or(|disk| disk.get() == only.disk) => only,
             [] => {
-                return Err(refused(format!("node {node} does not wait with an empty data directory: start it first")));
+                return Err(refused(format!(
+                    "node {node} does not wait for a confirmation. Start it with an empty data directory. If it runs \
+                     already, try again in a few seconds: the cluster first makes sure that its former disk is silent"
+                )));
             }
             _ => return Err(refused(format!("node {node} has just had another empty data directory: try again soon"))),
         };
