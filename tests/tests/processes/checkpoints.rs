@@ -5,7 +5,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use quipu_sdk::{CheckpointError, ChunkSize, Digest, LogConfig, LogId, Offset};
-use quipu_tests::{Cluster, Command, Node, eventually, quipu};
+use quipu_tests::{Cluster, Command, Node, eventually, metric, quipu};
 
 use crate::nodes::{nodes_of, one_replica};
 
@@ -229,8 +229,11 @@ async fn restarted_voter_fetches_a_missed_checkpoint_without_the_copy_rate() {
     all_have(&cluster, id, &all).await;
 }
 
-/// Moves logs with checkpoints to `target`, and returns once their copies have begun. These take many minutes.
-async fn begin_slow_copies(cluster: &Cluster, target: &Node) {
+/// Size of each checkpoint of [`begin_slow_copies`]. Its copy takes 40 s.
+const SLOW_COPY_BYTES: u64 = 4 << 20;
+
+/// Moves logs with checkpoints to `target`, and returns their names once the first copy has begun.
+async fn begin_slow_copies(cluster: &Cluster, target: &Node) -> Vec<String> {
     cluster.quipu(["node", "policy", "--copy-rate", "100kB"]).succeeds().await;
     let mut moving = Vec::new();
     for number in 0..18 {
@@ -238,7 +241,8 @@ async fn begin_slow_copies(cluster: &Cluster, target: &Node) {
         let log = cluster.create_with(&name, one_replica()).await;
         let home = nodes_of(cluster, &name).await[0];
         if home != target.id().get() {
-            cluster.client().checkpoints(&log).put(Offset::ZERO, &state(number, 4 << 20)).await.expect("is committed");
+            let checkpoint = state(number, SLOW_COPY_BYTES);
+            cluster.client().checkpoints(&log).put(Offset::ZERO, &checkpoint).await.expect("is committed");
             moving.push((name, home));
         }
     }
@@ -250,6 +254,23 @@ async fn begin_slow_copies(cluster: &Cluster, target: &Node) {
     let first = cluster.describe(first).await.log.id;
     let has_begun = async || if chunks(target, first).is_empty() { Err("no chunk".to_owned()) } else { Ok(()) };
     eventually("the first copy has begun", has_begun).await;
+    moving.into_iter().map(|(name, _)| name).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cancelled_copies_do_not_fetch_the_rest_of_their_checkpoints() {
+    let cluster = Cluster::of(3).with_http().start().await;
+    let target = cluster.node(3);
+    let moving = begin_slow_copies(&cluster, target).await;
+    for name in &moving {
+        cluster.quipu(["log", "move", name, "--cancel"]).succeeds().await;
+        let id = cluster.describe(name).await.log.id;
+        let is_removed = async || if chunks(target, id).is_empty() { Ok(()) } else { Err("it has some".to_owned()) };
+        eventually("the target has no chunks of the log", is_removed).await;
+    }
+    let fetched = metric(&cluster.http_of(target), "quipu_chunks_fetched_bytes_total").await;
+    let all = SLOW_COPY_BYTES * moving.len() as u64;
+    assert!(fetched < all / 2, "the target has fetched {fetched} of {all} bytes");
 }
 
 #[tokio::test(flavor = "multi_thread")]

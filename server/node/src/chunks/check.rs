@@ -25,36 +25,38 @@ const REMOVALS_AT_ONCE: usize = 256;
 /// Number of chunks up to which a change of a tiered log counts as a new index. A rewrite usually changes no more.
 const INDEX_CHUNKS: usize = 8;
 
-/// The speed at which a check fetches chunks.
+/// The part that this node plays for a log. It decides what a check does.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Pace {
-    /// For a voter. Its node's readiness and the purging of its entries may wait for the chunks.
-    Unlimited,
-    /// For a new replica, as long as it is one.
-    CopyRate,
+pub(super) enum Role {
+    /// The log depends on this replica. It fetches without a rate limit, because its node's readiness and the purging of
+    /// its entries may wait for the chunks.
+    Established,
+    /// The replica replaces a lost one, or a move has added it, even a cancelled one. It fetches at the copy rate.
+    New,
+    /// The log was deleted, or has no replica on this node any more. Its chunks are removed.
+    Gone,
 }
 
 impl ChunkReplication {
     /// Checks the chunks of `log`, and updates their size even if that fails.
-    pub(super) async fn check(&self, log: LogId, state: &ChunkOwners, pace: Pace) -> Result<(), ChunkError> {
-        let outcome =
-            if self.is_gone(log) { self.remove_all(log).await } else { self.complete(log, state, pace).await };
+    pub(super) async fn check(&self, log: LogId, state: &ChunkOwners, role: Role) -> Result<(), ChunkError> {
+        let outcome = match role {
+            Role::Established | Role::New => self.complete(log, state, role).await,
+            Role::Gone => self.remove_all(log).await,
+        };
         self.chunks.measure(log).await?;
         outcome
     }
 
-    /// Returns true if `log` was deleted, or has no replica on this node any more.
-    fn is_gone(&self, log: LogId) -> bool {
+    pub(super) fn role(&self, log: LogId) -> Role {
         let is_deleted = self.catalog.view(|catalog| catalog.is_deleted(log)) == Some(true);
-        is_deleted || self.catalog.is_elsewhere(log)
-    }
-
-    /// Returns true if this node's replica of `log` is the target of a move, or replaces a lost one.
-    pub(super) fn is_new_replica(&self, log: LogId) -> bool {
-        let here = self.context.config().node;
-        let is_arriving = self.catalog.log(log).is_some_and(|log| log.is_arriving_at(here));
+        if is_deleted || self.catalog.is_elsewhere(log) {
+            return Role::Gone;
+        }
+        let is_here = |node| self.context.is_me(node);
+        let is_established = self.catalog.log(log).is_none_or(|log| log.established().any(is_here));
         let is_joining = self.table.lock().is_joining(log);
-        (is_arriving || is_joining) && !self.is_gone(log)
+        if is_established && !is_joining { Role::Established } else { Role::New }
     }
 
     async fn remove_all(&self, log: LogId) -> Result<(), ChunkError> {
@@ -75,14 +77,14 @@ impl ChunkReplication {
     /// 3. Remove the other chunks, unless they are pinned or the state is too old to decide that.
     /// 4. Fetch the named chunks that are missing or damaged, and fsync them.
     /// 5. Record the result. It lets the replica become a voter, and purge the entries of its archive.
-    async fn complete(&self, log: LogId, state: &ChunkOwners, pace: Pace) -> Result<(), ChunkError> {
+    async fn complete(&self, log: LogId, state: &ChunkOwners, role: Role) -> Result<(), ChunkError> {
         let chunks = &self.chunks;
         let last = state.last_pin();
         let running = state.running().to_vec();
         let newest = state.root_ids().into_iter().max().unwrap_or_default();
         let may_remove = chunks.on_disk(move |store| store.begin_collection(log, last, &running, newest)).await?;
 
-        let mut check = Check { fetcher: self.fetcher(log), pace, named: BTreeSet::new(), lost: Vec::new() };
+        let mut check = Check { fetcher: self.fetcher(log), role, named: BTreeSet::new(), lost: Vec::new() };
         check.read_lists(state).await?;
         let (stored, damaged) = chunks.on_disk(move |store| Ok((store.list(log)?, store.damaged(log)))).await?;
 
@@ -110,7 +112,7 @@ impl ChunkReplication {
 /// The work of one check.
 struct Check<'a> {
     fetcher: Fetcher<'a>,
-    pace: Pace,
+    role: Role,
     /// The chunks that the roots name, including the roots and lists themselves. Chunks below a lost list are unknown.
     named: BTreeSet<Digest>,
     /// Chunks that no replica has.
@@ -155,7 +157,7 @@ impl Check<'_> {
         if data.is_none() {
             self.lost.push(hash);
         }
-        if self.pace == Pace::CopyRate {
+        if self.role == Role::New {
             self.wait_for_copy_rate(data.as_ref().map_or(0, Bytes::len)).await;
         }
         Ok(data)
@@ -165,18 +167,19 @@ impl Check<'_> {
     async fn wait_for_copy_rate(&self, bytes: usize) {
         let Fetcher { owner, log, .. } = self.fetcher;
         let chunk = Volume { bytes: bytes as u64, entries: 0 };
-        let is_peer_busy = || owner.is_new_replica(log).then_some(false);
+        let is_peer_busy = || (owner.role(log) == Role::New).then_some(false);
         owner.context.peers().copy_pace().admit(owner.context.clock(), chunk, is_peer_busy).await;
     }
 
-    /// Restores the `missing` chunks. Returns false, and schedules another check, if that takes too long.
+    /// Restores the `missing` chunks. Returns false, and schedules another check, if that takes too long, or if the
+    /// replica's role changes.
     async fn restore_for_a_while(&mut self, missing: &[Digest], room: Room) -> Result<bool, ChunkError> {
         let Fetcher { owner, log, .. } = self.fetcher;
         let deadline = owner.context.clock().monotonic() + FETCH_TIME;
         for (done, hash) in missing.iter().enumerate() {
             owner.chunks.update(log, |tracked| tracked.missing = missing.len() - done + self.lost.len());
             let now = owner.context.clock().monotonic();
-            if now >= deadline {
+            if now >= deadline || owner.role(log) != self.role {
                 owner.chunks.schedule.lock().add(log, now);
                 return Ok(false);
             }
@@ -209,7 +212,7 @@ impl Check<'_> {
         let Fetcher { owner, log, .. } = self.fetcher;
         owner.chunks.check_space(room).await?;
         if let Some(data) = self.fetch(hash).await? {
-            owner.chunks.on_disk(move |store| store.restore(log, hash, &data)).await?;
+            owner.chunks.restore(log, hash, data).await?;
             point!("chunk-restored");
         }
         Ok(())

@@ -13,7 +13,7 @@ use quipu_protocol::LogId;
 use quipu_raft::RateLimiter;
 use quipu_state::log::ChunkOwners;
 
-use super::check::Pace;
+use super::check::Role;
 use super::schedule::Next;
 use super::{ChunkError, ChunkReplication};
 use crate::config::MIN_SCRUB_INTERVAL;
@@ -62,21 +62,25 @@ impl ChunkReplication {
         loop {
             let next = chunks.schedule.lock().next(clock.monotonic());
             match next {
-                Next::Due(log) if self.is_new_replica(log) => {
-                    chunks.schedule.lock().queue_copy(log);
-                    chunks.has_copy.notify_one();
-                }
-                Next::Due(log) => {
-                    let state = chunks.schedule.lock().begin(log);
-                    if let Some(state) = state {
-                        self.check_or_retry_later(log, &state, Pace::Unlimited).await;
-                    }
-                }
+                Next::Due(log) => self.check_or_queue_copy(log).await,
                 Next::Wait(left) => {
                     let _ = clock.timeout(left, chunks.is_due.notified()).await;
                 }
                 Next::Idle => chunks.is_due.notified().await,
             }
+        }
+    }
+
+    async fn check_or_queue_copy(&self, log: LogId) {
+        let role = self.role(log);
+        if role == Role::New {
+            self.chunks.schedule.lock().queue_copy(log);
+            self.chunks.has_copy.notify_one();
+            return;
+        }
+        let state = self.chunks.schedule.lock().begin(log);
+        if let Some(state) = state {
+            self.check_or_retry_later(log, &state, role).await;
         }
     }
 
@@ -89,15 +93,15 @@ impl ChunkReplication {
                 chunks.has_copy.notified().await;
                 continue;
             };
-            self.check_or_retry_later(log, &state, Pace::CopyRate).await;
+            self.check_or_retry_later(log, &state, Role::New).await;
             chunks.schedule.lock().end_copy();
             // The turn may have scheduled a further check.
             chunks.is_due.notify_one();
         }
     }
 
-    async fn check_or_retry_later(&self, log: LogId, state: &ChunkOwners, pace: Pace) {
-        match self.check(log, state, pace).await {
+    async fn check_or_retry_later(&self, log: LogId, state: &ChunkOwners, role: Role) {
+        match self.check(log, state, role).await {
             Ok(()) => self.chunks.update(log, |tracked| tracked.retry_delay = Duration::ZERO),
             Err(error) => self.retry_later(log, &error),
         }

@@ -232,6 +232,17 @@ impl Chunks {
         measured.await
     }
 
+    /// Stores a chunk that a check has fetched, and adds it to the size of `log`, which shows the progress of a copy.
+    async fn restore(&self, log: LogId, hash: Digest, data: Bytes) -> io::Result<()> {
+        let sizes = Arc::clone(&self.sizes);
+        let restored = self.on_disk(move |store| {
+            store.restore(log, hash, &data)?;
+            *sizes.lock().entry(log).or_default() += data.len() as u64;
+            Ok(())
+        });
+        restored.await
+    }
+
     /// Fails if there is no space for another chunk.
     async fn check_space(&self, room: Room) -> Result<(), ChunkError> {
         let disk = Arc::clone(&self.disk);
