@@ -30,13 +30,14 @@ impl CatalogClient {
             // The log may have been created through another node just now.
             _ => {}
         }
-        let refreshed = self.refresh().await;
+        let refresh = async { self.refresh().await.map_err(|error| error.to_string()) };
+        let refreshed = self.shared_refreshes.run_or_share(refresh).await;
         if let Some(listed) = self.find_in_copy(name).filter(has_requested_id) {
             return Ok(listed);
         }
         match refreshed {
             Ok(()) => Err(unknown(name)),
-            Err(error) => Err(LogLookupError::Starting { reason: error.to_string(), replicas: Vec::new() }),
+            Err(reason) => Err(LogLookupError::Starting { reason, replicas: Vec::new() }),
         }
     }
 

@@ -4,6 +4,7 @@
 mod attempt_error;
 mod changes;
 mod lookup;
+mod shared_refreshes;
 
 use std::sync::Arc;
 
@@ -24,6 +25,8 @@ pub(crate) struct CatalogClient {
     context: Arc<NodeContext>,
     #[new(default)]
     replica: Mutex<Option<Group<Catalog>>>,
+    #[new(default)]
+    shared_refreshes: shared_refreshes::SharedRefreshes,
 }
 
 impl CatalogClient {
