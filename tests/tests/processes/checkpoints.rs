@@ -258,6 +258,32 @@ async fn begin_slow_copies(cluster: &Cluster, target: &Node) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn checkpoint_is_copied_at_the_busy_rate_while_only_its_sender_is_busy() {
+    let cluster = Cluster::of(2).setting("server.cores", 1).start().await;
+    cluster.quipu(["node", "policy", "--busy-copy-rate-per-core", "100kB"]).succeeds().await;
+    let log = cluster.create_with("orders", one_replica()).await;
+    cluster.client().checkpoints(&log).put(Offset::ZERO, &state(1, 8 << 20)).await.expect("is committed");
+    let id = cluster.describe("orders").await.log.id;
+    let home = nodes_of(&cluster, "orders").await[0];
+    let (sender, receiver) = (cluster.node(home), cluster.node(3 - home));
+    let (from, to) = (sender.id().to_string(), receiver.id().to_string());
+    let busy = cluster.create_with("busy", one_replica()).await;
+    if nodes_of(&cluster, "busy").await != [home] {
+        cluster.quipu(["log", "move", "busy", "--from", &to, "--to", &from]).succeeds().await;
+    }
+    let larger = state(2, 64 << 20);
+    let appender = cluster.keeps_appending_to(busy.as_str()).await;
+    appender.acknowledges_more(10).await;
+
+    cluster.quipu(["log", "move", "orders", "--from", &from, "--to", &to, "--no-wait"]).succeeds().await;
+    let has_begun = async || if chunks(receiver, id).is_empty() { Err("no chunk".to_owned()) } else { Ok(()) };
+    eventually("the copy has begun", has_begun).await;
+    // Without the rate, the copy would take less time than this upload of a larger checkpoint.
+    cluster.client().checkpoints(&busy).put(Offset::ZERO, &larger).await.expect("is committed");
+    assert!(chunks(receiver, id).len() < chunks(sender, id).len(), "the copy has ended");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn cancelled_copies_do_not_fetch_the_rest_of_their_checkpoints() {
     let cluster = Cluster::of(3).with_http().start().await;
     let target = cluster.node(3);

@@ -225,6 +225,25 @@ async fn checkpoint_larger_than_the_free_space_fails_and_frees_its_chunks_while_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn replicas_with_a_checkpoint_are_not_dropped_for_one_that_has_no_space_for_it() {
+    let Some(shape) = on_disks([LARGE, LARGE, SMALL]) else { return };
+    let cluster = shape.start().await;
+    let orders = log_led_by(&cluster, 1, "orders").await;
+    let checkpoint = state(SMALL >> 20);
+    cluster.quipu(["checkpoint", "put", &orders, "--offset", "0"]).input(checkpoint.clone()).succeeds().await;
+
+    // The preferred leader is the replica that stays.
+    cluster.quipu(["log", "lead", &orders, "--node", "3"]).succeeds().await;
+    cluster.quipu(["log", "alter", &orders, "--replicas", "1"]).succeeds().await;
+    status_shows(&cluster, &["waits, because a replica that stays has yet to fetch"]).await;
+
+    cluster.quipu(["log", "alter", &orders, "--replicas", "3"]).succeeds().await;
+    let file = cluster.directory().join("state");
+    cluster.quipu(["checkpoint", "get", &orders, file.to_str().expect("UTF-8")]).succeeds().await;
+    assert!(std::fs::read(file).expect("a file") == checkpoint);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn status_names_every_byte_and_a_full_follower_frees_a_deleted_checkpoint() {
     let Some(shape) = on_disks([LARGE, LARGE, SMALL]) else { return };
     let cluster = shape.start().await;

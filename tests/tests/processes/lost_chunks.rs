@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::path::PathBuf;
 
 use quipu_sdk::{Checkpoint, ChunkSize, LogConfig, LogId, Offset, ReplicaError, ResyncError};
-use quipu_tests::{Cluster, History, within};
+use quipu_tests::{Cluster, History, eventually, within};
 
 use crate::checkpoints::{all_have, chunks, directory, state};
+use crate::nodes::{comes_to_list, nodes_of, one_replica};
 
 /// Overwrites the largest chunk that the log has got since `before`, on a cluster of one node.
 pub(crate) fn damage_a_new_chunk(cluster: &Cluster, log: LogId, before: &BTreeSet<String>) {
@@ -86,4 +88,53 @@ async fn running_node_fetches_removed_chunks_again_without_a_read() {
         fs::rename(cluster.node(2).data_directory().join("chunks"), aside).expect("is removed");
     }
     all_have(&cluster, id, &all).await;
+}
+
+/// Begins to move the only replica of `orders`, whose chunks are hidden as by a disk that fails to read them. Returns
+/// once the move waits, with the path and the content of each hidden file.
+async fn move_unreadable_checkpoint(cluster: &Cluster, checkpoint: &[u8]) -> Vec<(PathBuf, Vec<u8>)> {
+    let log = cluster.create_with("orders", one_replica()).await;
+    cluster.client().checkpoints(&log).put(Offset::ZERO, checkpoint).await.expect("is committed");
+    let id = cluster.describe("orders").await.log.id;
+    let home = nodes_of(cluster, "orders").await[0];
+    let mut hidden = Vec::new();
+    for name in chunks(cluster.node(home), id) {
+        let path = directory(cluster.node(home), id).join(name);
+        let content = fs::read(&path).expect("a chunk");
+        fs::write(&path, "unreadable").expect("is written");
+        hidden.push((path, content));
+    }
+    let (from, to) = (home.to_string(), (home % 3 + 1).to_string());
+    cluster.quipu(["log", "move", "orders", "--from", &from, "--to", &to, "--no-wait"]).succeeds().await;
+    comes_to_list(cluster, "waits, because no replica can read a part of a checkpoint").await;
+    hidden
+}
+
+async fn move_ends(cluster: &Cluster) {
+    eventually("the move ends", async || {
+        let moves = cluster.client().placement().describe(None).await.map_err(|error| error.to_string())?.moves;
+        if moves.is_empty() { Ok(()) } else { Err(format!("{moves:?}")) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn move_keeps_its_source_until_that_can_read_its_chunks_again() {
+    let cluster = Cluster::start(3).await;
+    let checkpoint = state(1, 1 << 20);
+    for (path, content) in move_unreadable_checkpoint(&cluster, &checkpoint).await {
+        fs::write(path, content).expect("the source still has its directory");
+    }
+    move_ends(&cluster).await;
+    let file = cluster.directory().join("state");
+    cluster.quipu(["checkpoint", "get", "orders", file.to_str().expect("UTF-8")]).succeeds().await;
+    assert!(fs::read(file).expect("a file") == checkpoint);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn move_continues_once_a_lost_checkpoint_is_deleted() {
+    let cluster = Cluster::start(3).await;
+    move_unreadable_checkpoint(&cluster, &state(1, 1 << 20)).await;
+    cluster.quipu(["checkpoint", "delete", "orders", "1"]).succeeds().await;
+    move_ends(&cluster).await;
 }

@@ -9,11 +9,11 @@ use std::time::Duration;
 use quipu_formats::peer::peers_client::PeersClient;
 use quipu_formats::peer::refusal::Reason;
 use quipu_formats::peer::{
-    CompareReply, CompareRequest, ConfirmDownRequest, ConfirmStoreRequest, ElectionState, FetchChunkRequest,
-    FetchRequest, FetchedEntry, ForwardPageRequest, HandOverRequest, HelloRequest, HttpRequest, HttpResponse,
-    Introduction, JoinReply, JoinRequest, LastEntry, LocateRequest, LocatedReplica, NodeReport, ProposeReply,
-    ProposeRequest, Refusal, SecureChunksRequest, StatusRequest, StoreClaim, TransactReply, TransactRequest,
-    fetch_reply, propose_reply, secure_chunks_request, status_reply,
+    CompareReply, CompareRequest, ConfirmDownRequest, ConfirmStoreRequest, ElectionState, FetchChunkReply,
+    FetchChunkRequest, FetchRequest, FetchedEntry, ForwardPageRequest, HandOverRequest, HelloRequest, HttpRequest,
+    HttpResponse, Introduction, JoinReply, JoinRequest, LastEntry, LocateRequest, LocatedReplica, NodeReport,
+    ProposeReply, ProposeRequest, Refusal, SecureChunksRequest, StatusRequest, StoreClaim, TransactReply,
+    TransactRequest, fetch_reply, propose_reply, secure_chunks_request, status_reply,
 };
 use quipu_protocol::transport::{self, ChannelOptions};
 use quipu_protocol::{ClusterId, Digest, Index, LogId, NodeId, Term, v1};
@@ -208,22 +208,22 @@ impl Peers {
         Ok(reply.leads)
     }
 
-    /// The chunk `hash` of the log `group`, if `node` has an intact copy.
+    /// Fetches the chunk `hash` of the log `group`. The data of the reply match that hash, or are empty if `node` has no
+    /// intact copy.
     pub async fn fetch_chunk(
         &self,
         node: NodeId,
         group: LogId,
         hash: Digest,
         deadline: Duration,
-    ) -> Result<Option<bytes::Bytes>, UnaryError> {
+    ) -> Result<FetchChunkReply, UnaryError> {
         let (address, mut client) = self.client_of(node)?;
         let request =
             FetchChunkRequest { from: Some(self.me()), to: node.get(), group: group.get(), hash: hash.to_bytes() };
         let reply = self.within(&address, deadline, client.fetch_chunk(request)).await?;
         match reply.refusal {
             Some(refusal) => Err(self.refused(&address, refusal)),
-            None if reply.data.is_empty() => Ok(None),
-            None if Digest::of(&reply.data) == hash => Ok(Some(reply.data)),
+            None if reply.data.is_empty() || Digest::of(&reply.data) == hash => Ok(reply),
             None => Err(UnaryError::Unreachable(format!("node {node} has sent other data than those of chunk {hash}"))),
         }
     }

@@ -12,6 +12,7 @@ use quipu_protocol::chunk_list::{ChunkList, ChunkRef, Level};
 use quipu_protocol::{Digest, LogId, Offset, point};
 use quipu_raft::types::Volume;
 use quipu_state::log::ChunkOwners;
+use quipu_storage::chunks::PinId;
 
 use super::fetch::Fetcher;
 use super::{ChunkError, ChunkReplication, Room};
@@ -63,6 +64,8 @@ impl ChunkReplication {
         // The results of earlier checks are reset, because the log may be moved back to this node.
         self.chunks.update(log, |tracked| {
             tracked.checked = Vec::new();
+            tracked.lost = 0;
+            tracked.growth_from = None;
             tracked.archived_end = Offset::ZERO;
         });
         while !self.chunks.on_disk(move |store| store.remove_log(log)).await? {}
@@ -84,8 +87,13 @@ impl ChunkReplication {
         let newest = state.root_ids().into_iter().max().unwrap_or_default();
         let may_remove = chunks.on_disk(move |store| store.begin_collection(log, last, &running, newest)).await?;
 
-        let mut check = Check { fetcher: self.fetcher(log), role, named: BTreeSet::new(), lost: Vec::new() };
-        check.read_lists(state).await?;
+        // One task checks all established replicas, so a peer that hangs must not delay it for long.
+        let mut fetcher = self.fetcher(log);
+        if role == Role::New {
+            fetcher = fetcher.over_slow_links();
+        }
+        let mut check = Check { fetcher, role, named: BTreeSet::new(), growth: BTreeSet::new(), lost: Vec::new() };
+        check.read_roots(state).await?;
         let (stored, damaged) = chunks.on_disk(move |store| Ok((store.list(log)?, store.damaged(log)))).await?;
 
         // A list that is lost may name any chunk.
@@ -115,15 +123,29 @@ struct Check<'a> {
     role: Role,
     /// The chunks that the roots name, including the roots and lists themselves. Chunks below a lost list are unknown.
     named: BTreeSet<Digest>,
+    /// Those of them that belong to the log's growth during a copy. They are fetched on top of the copy rate, so that the
+    /// copy ends at any rate.
+    growth: BTreeSet<Digest>,
     /// Chunks that no replica has.
     lost: Vec<Digest>,
 }
 
 impl Check<'_> {
-    /// Reads all roots and lists of `state`, and adds the chunks that they name to [`named`](Self::named).
-    async fn read_lists(&mut self, state: &ChunkOwners) -> Result<(), ChunkError> {
+    /// Reads all roots of `state`, and fills [`named`](Self::named) and [`growth`](Self::growth).
+    async fn read_roots(&mut self, state: &ChunkOwners) -> Result<(), ChunkError> {
+        let Fetcher { owner, log, .. } = self.fetcher;
+        let growth_from = owner.chunks.growth_from(log).filter(|_| self.role == Role::New);
+        let is_growth = |(id, _): &(PinId, ChunkRef)| growth_from.is_some_and(|first| *id >= first);
+        let (newer, older): (Vec<_>, Vec<_>) = state.roots().iter().copied().partition(is_growth);
+        self.read_lists(&newer).await?;
+        self.growth = self.named.clone();
+        self.read_lists(&older).await
+    }
+
+    /// Reads `roots` and their lists, and adds the chunks that they name to [`named`](Self::named).
+    async fn read_lists(&mut self, roots: &[(PinId, ChunkRef)]) -> Result<(), ChunkError> {
         let mut lists = BTreeSet::new();
-        for &(_, root) in state.roots() {
+        for &(_, root) in roots {
             let entries = self.entries(root, Level::Root).await?;
             lists.extend(entries);
         }
@@ -157,7 +179,7 @@ impl Check<'_> {
         if data.is_none() {
             self.lost.push(hash);
         }
-        if self.role == Role::New {
+        if self.role == Role::New && !self.growth.contains(&hash) {
             self.wait_for_copy_rate(data.as_ref().map_or(0, Bytes::len)).await;
         }
         Ok(data)
@@ -165,9 +187,9 @@ impl Check<'_> {
 
     /// Waits until the copy rate allows a chunk of `bytes`, or the replica is no longer new.
     async fn wait_for_copy_rate(&self, bytes: usize) {
-        let Fetcher { owner, log, .. } = self.fetcher;
+        let Fetcher { owner, log, is_source_busy, .. } = self.fetcher;
         let chunk = Volume { bytes: bytes as u64, entries: 0 };
-        let is_peer_busy = || (owner.role(log) == Role::New).then_some(false);
+        let is_peer_busy = || (owner.role(log) == Role::New).then_some(is_source_busy);
         owner.context.peers().copy_pace().admit(owner.context.clock(), chunk, is_peer_busy).await;
     }
 
@@ -194,6 +216,7 @@ impl Check<'_> {
         owner.chunks.update(log, |tracked| {
             tracked.checked = state.root_ids();
             tracked.missing = self.lost.len();
+            tracked.lost = self.lost.len();
             tracked.named = self.named.len();
         });
         if let Some(hash) = self.lost.first() {

@@ -12,16 +12,33 @@ use super::{ChunkError, ChunkReplication};
 
 /// Longest wait for one chunk from one peer.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
+/// Longest wait for one chunk over a slow link. Two peers can send the largest chunk in this time at 1 Mbit/s together.
+const SLOW_FETCH_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Fetches chunks of one log. Asks the peer that had the last one, or else all peers at once.
 pub(crate) struct Fetcher<'a> {
     pub(super) owner: &'a ChunkReplication,
     pub(super) log: LogId,
     /// The peer that had the last chunk.
-    pub(super) source: Option<NodeId>,
+    source: Option<NodeId>,
+    /// True if clients were appending on the peer that had the last chunk.
+    pub(super) is_source_busy: bool,
+    timeout: Duration,
 }
 
 impl Fetcher<'_> {
+    /// Asks `source` first, if one is given.
+    pub(super) const fn beginning_with(mut self, source: Option<NodeId>) -> Self {
+        self.source = source;
+        self
+    }
+
+    /// Waits for each chunk as long as a slow link needs. A peer that hangs then delays the caller as long.
+    pub(super) const fn over_slow_links(mut self) -> Self {
+        self.timeout = SLOW_FETCH_TIMEOUT;
+        self
+    }
+
     /// Reads a chunk from this node's disk; `None` if it is missing or damaged. Newly found damage schedules a check,
     /// which replaces the chunk.
     pub(crate) async fn read_here(&self, hash: Digest) -> Result<Option<Bytes>, ChunkError> {
@@ -57,8 +74,8 @@ impl Fetcher<'_> {
 
     /// Gets a chunk from a peer. Reports it as missing only if every peer has answered that it lacks it.
     pub(crate) async fn fetch(&mut self, hash: Digest) -> Result<Bytes, ChunkError> {
-        let Self { owner, log, .. } = *self;
-        let ask = |peer| async move { (peer, owner.context.peers().fetch_chunk(peer, log, hash, FETCH_TIMEOUT).await) };
+        let Self { owner, log, timeout, .. } = *self;
+        let ask = |peer| async move { (peer, owner.context.peers().fetch_chunk(peer, log, hash, timeout).await) };
         let replicas = owner.catalog.log(log).ok_or(ChunkError::UnknownLog)?.wanted;
         let first = self.source.take();
         let nodes = replicas.iter().map(|place| place.node);
@@ -70,12 +87,13 @@ impl Fetcher<'_> {
         let mut failure = ChunkError::Missing(hash);
         while let Some((peer, answer)) = answers.next().await {
             match answer {
-                Ok(Some(data)) => {
+                Ok(reply) if reply.data.is_empty() => {}
+                Ok(reply) => {
                     self.source = Some(peer);
-                    owner.chunks.fetched_bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
-                    return Ok(data);
+                    self.is_source_busy = reply.is_busy;
+                    owner.chunks.fetched_bytes.fetch_add(reply.data.len() as u64, Ordering::Relaxed);
+                    return Ok(reply.data);
                 }
-                Ok(None) => {}
                 Err(error) => {
                     failure = ChunkError::Unavailable(format!("cannot fetch a chunk from node {peer}: {error}"));
                 }
@@ -87,7 +105,7 @@ impl Fetcher<'_> {
 
 impl ChunkReplication {
     pub(crate) fn fetcher(&self, log: LogId) -> Fetcher<'_> {
-        Fetcher { owner: self, log, source: None }
+        Fetcher { owner: self, log, source: None, is_source_busy: false, timeout: FETCH_TIMEOUT }
     }
 
     /// Answers a peer that fetches a chunk.

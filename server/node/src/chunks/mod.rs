@@ -17,8 +17,9 @@
 //!
 //! Invariants:
 //! - A checkpoint or an archive is proposed only after a majority of the voters has fsynced all its chunks. A learner
-//!   becomes a voter only after it has them too, and nothing is committed between that check and the change. The same
-//!   holds for the confirmed chunks of running uploads and rewrites.
+//!   becomes a voter only after it has them too. A voter is dropped only if a majority of the remaining ones has them.
+//!   Nothing is committed between these checks and the change. The same holds for the confirmed chunks of running
+//!   uploads and rewrites.
 //! - A chunk is removed only if the replica's own applied state knows every pin for which it has confirmed chunks,
 //!   and no root or pin names it.
 

@@ -49,8 +49,13 @@ pub(super) struct Tracked {
     pub(super) checked: Vec<PinId>,
     /// Number of chunks that the last check has found missing, and has not fetched yet.
     pub(super) missing: usize,
+    /// Number of chunks that no replica could send in the last complete check.
+    pub(super) lost: usize,
     /// Number of chunks that the roots named in the last complete check.
     pub(super) named: usize,
+    /// The first upload or rewrite that has pinned a chunk here since the node's start. For a new replica, it and all
+    /// later ones are the log's growth during the copy.
+    pub(super) growth_from: Option<PinId>,
     /// End of the last archive of which this node has fsynced every chunk.
     pub(super) archived_end: Offset,
     /// Time of this log's entry in [`Schedule::due`], if it has one.
@@ -248,8 +253,24 @@ impl Chunks {
         self.schedule.lock().logs.get(&log).is_none_or(is_checked)
     }
 
+    /// Number of chunks of `log` that this node is known to lack, including the [lost](Self::lost) ones.
+    pub(crate) fn missing(&self, log: LogId) -> usize {
+        self.schedule.lock().logs.get(&log).map_or(0, |tracked| tracked.missing)
+    }
+
+    /// Number of chunks of `log` that this node lacks, and that no replica could send.
+    pub(crate) fn lost(&self, log: LogId) -> usize {
+        self.schedule.lock().logs.get(&log).map_or(0, |tracked| tracked.lost)
+    }
+
     pub(super) fn begin_pin(&self, log: LogId, pin: PinId) -> Pinning<'_> {
+        self.update(log, |tracked| _ = tracked.growth_from.get_or_insert(pin));
         Pinning { chunks: self, log, pin }
+    }
+
+    /// The first upload or rewrite of `log` that has pinned a chunk here.
+    pub(super) fn growth_from(&self, log: LogId) -> Option<PinId> {
+        self.schedule.lock().logs.get(&log)?.growth_from
     }
 
     pub(super) fn backlog(&self) -> Backlog {

@@ -37,7 +37,8 @@ impl ChunkReplication {
             Chunks::Part(part) if part.frees_space => Room::Reserve,
             _ => Room::Spare,
         };
-        let work = |pin| Work { fetcher: Fetcher { owner: self, log, source }, pin: PinId::new(pin), deadline, room };
+        let work =
+            |pin| Work { fetcher: self.fetcher(log).beginning_with(source), pin: PinId::new(pin), deadline, room };
         let is_complete = match chunks {
             Chunks::Part(part) => work(part.pin).pin_part(part).await?,
             Chunks::Whole(whole) => work(whole.pin).pin_whole(whole).await?,
@@ -46,7 +47,8 @@ impl ChunkReplication {
                 if let Some(replica) = state.log() {
                     self.chunks.follow(replica);
                 }
-                return Ok(self.chunks.has_checked(log, &kept.roots));
+                let has_enough = kept.accepts_lost || self.chunks.missing(log) == 0;
+                return Ok(has_enough && self.chunks.has_checked(log, &kept.roots));
             }
         };
         if is_complete {

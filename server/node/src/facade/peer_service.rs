@@ -201,8 +201,10 @@ impl PeersRpc for PeersService {
             self.admit(request.from.as_ref(), request.to)?;
             Ok(self.parts.chunk_replication.chunk_for_peer(LogId::new(request.group), &request.hash).await?)
         };
+        let context = &self.parts.context;
+        let is_busy = context.peers().copy_pace().is_busy(context.clock().monotonic());
         Ok(Response::new(match fetched.await {
-            Ok(data) => FetchChunkReply { data: data.unwrap_or_default(), refusal: None },
+            Ok(data) => FetchChunkReply { data: data.unwrap_or_default(), refusal: None, is_busy },
             Err(refusal) => FetchChunkReply { refusal: Some(refusal), ..FetchChunkReply::default() },
         }))
     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
-use quipu_formats::peer::StatusRequest;
+use quipu_formats::peer::{ReplicaReport, StatusRequest};
 use quipu_protocol::v1::node_status::State;
 use quipu_protocol::{LogId, NodeId, v1};
 use quipu_raft::group::Role;
@@ -32,7 +32,8 @@ pub(crate) struct NodeFacts {
 }
 
 /// Reason why a lost log cannot move.
-pub(crate) const LOST: &str = "it is lost: save what `quipu read --local` still finds, and use `quipu log delete`";
+pub(crate) const LOST: &str = "it is lost, unless its disks recover: check them first. Otherwise save what \
+                               `quipu read --local` still finds, and use `quipu log delete`";
 
 /// The groups that any node has found to be lost.
 pub(crate) fn lost_logs(survey: &Survey) -> BTreeSet<LogId> {
@@ -68,23 +69,35 @@ impl Reports {
             });
             catalog.moves().map(describe).chain(companion_moves).collect::<Vec<_>>()
         });
-        let measured = moves.into_iter().flatten().map(|moving| async move {
-            let to = Some(NodeId::new(moving.to)).filter(|to| reachable.contains(to));
-            v1::Move { copied_bytes: self.bytes_of(LogId::new(moving.group), to).await.unwrap_or(0), ..moving }
-        });
-        join_all(measured).await
+        join_all(moves.into_iter().flatten().map(|moving| self.with_progress(moving, reachable))).await
+    }
+
+    /// Adds what the `reachable` nodes that keep or get the log of `moving` report.
+    async fn with_progress(&self, mut moving: v1::Move, reachable: &BTreeSet<NodeId>) -> v1::Move {
+        let Some(log) = self.catalog.log(LogId::new(moving.group)) else { return moving };
+        // The target of a move fetches all chunks, so its report is enough to show that some are lost.
+        let is_asked = |node: &NodeId| reachable.contains(node) && (moving.to == 0 || moving.to == node.get());
+        let nodes = log.staying().map(|place| place.node).filter(is_asked);
+        let replicas = self.replicas_of(LogId::new(moving.group), nodes).await;
+        if moving.to != 0 {
+            moving.copied_bytes = largest_size(&replicas).unwrap_or(0);
+        }
+        if moving.obstacle.is_empty() {
+            moving.obstacle = obstacle_of_chunks(&moving, &replicas).unwrap_or_default().to_owned();
+        }
+        moving
     }
 
     /// Largest size that one of `nodes` reports for the batches and checkpoints of `log`; `None` if none does.
     pub(crate) async fn bytes_of(&self, log: LogId, nodes: impl IntoIterator<Item = NodeId>) -> Option<u64> {
+        largest_size(&self.replicas_of(log, nodes).await)
+    }
+
+    /// The reports on `log` of those `nodes` that answer.
+    async fn replicas_of(&self, log: LogId, nodes: impl IntoIterator<Item = NodeId>) -> Vec<ReplicaReport> {
         let groups = [log.get()];
         let reports = join_all(nodes.into_iter().map(|node| self.report_of(node, &groups, REPORT_TIMEOUT))).await;
-        reports
-            .into_iter()
-            .flatten()
-            .flat_map(|report| report.replicas)
-            .filter_map(|replica| Some(replica.log?.bytes.saturating_add(replica.checkpoint_bytes)))
-            .max()
+        reports.into_iter().flatten().flat_map(|report| report.replicas).collect()
     }
 
     /// Largest size that one of `nodes` reports for each log; `None` unless all answer.
@@ -144,6 +157,12 @@ impl Reports {
     }
 }
 
+/// Largest size of the batches and checkpoints of one of `replicas`.
+fn largest_size(replicas: &[ReplicaReport]) -> Option<u64> {
+    let size = |replica: &ReplicaReport| Some(replica.log.as_ref()?.bytes.saturating_add(replica.checkpoint_bytes));
+    replicas.iter().filter_map(size).max()
+}
+
 /// Returns the reason why the move of `log` cannot advance with only the `reachable` nodes, if there is one.
 fn obstacle(catalog: &Catalog, log: &CatalogLog, moving: &Move, reachable: &BTreeSet<NodeId>) -> Option<String> {
     if let Some(to) = moving.targets().find(|to| !reachable.contains(to)) {
@@ -153,4 +172,22 @@ fn obstacle(catalog: &Catalog, log: &CatalogLog, moving: &Move, reachable: &BTre
     let after = log.staying().map(|place| place.node).filter(|node| !catalog.lacks_disk(*node)).collect();
     let lacks_majority = |nodes: &BTreeSet<NodeId>| 2 * nodes.intersection(reachable).count() <= nodes.len();
     [before, after].iter().any(lacks_majority).then(|| "too few of its nodes answer".to_owned())
+}
+
+/// Returns the reason why `moving` does not delete the replica that it leaves, given the `replicas` that keep or get the
+/// log.
+fn obstacle_of_chunks(moving: &v1::Move, replicas: &[ReplicaReport]) -> Option<&'static str> {
+    if moving.from == 0 {
+        return None;
+    }
+    if replicas.iter().any(|replica| replica.lost_chunks > 0) {
+        return Some(
+            "no replica can read a part of a checkpoint or of the old records: check the disks. If that part is gone for \
+             good, use `quipu checkpoint delete` or `quipu log trim`",
+        );
+    }
+    let only_drops = moving.to == 0;
+    let is_incomplete = replicas.iter().any(|replica| replica.missing_chunks > 0);
+    (only_drops && is_incomplete)
+        .then_some("a replica that stays has yet to fetch checkpoints or old records: check that its disk has space")
 }

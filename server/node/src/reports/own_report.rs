@@ -164,6 +164,8 @@ impl Reports {
             electorate: Box::pin(self.electorate(key)).await,
             beyond_repair: repair.is_beyond_repair,
             checkpoint_bytes: self.chunks.sizes().get(&group).copied().unwrap_or(0),
+            missing_chunks: self.chunks.missing(group) as u64,
+            lost_chunks: self.chunks.lost(group) as u64,
         })
     }
 

@@ -545,6 +545,12 @@ pub struct ReplicaReport {
     /// Bytes of its chunks.
     #[prost(uint64, tag = "6")]
     pub checkpoint_bytes: u64,
+    /// Number of chunks that it needs, and lacks.
+    #[prost(uint64, tag = "7")]
+    pub missing_chunks: u64,
+    /// Number of those that no replica could send.
+    #[prost(uint64, tag = "8")]
+    pub lost_chunks: u64,
 }
 /// Replicas whose votes a candidate needs: a majority of each set. A replica without a
 /// membership has no set, and one in a change of the membership has two.
@@ -576,6 +582,9 @@ pub struct FetchChunkReply {
     pub data: ::prost::bytes::Bytes,
     #[prost(message, optional, tag = "2")]
     pub refusal: ::core::option::Option<Refusal>,
+    /// True if clients append to logs of the node.
+    #[prost(bool, tag = "3")]
+    pub is_busy: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ConfirmStoreRequest {
@@ -709,6 +718,9 @@ pub mod secure_chunks_request {
     pub struct Kept {
         #[prost(uint64, repeated, tag = "1")]
         pub roots: ::prost::alloc::vec::Vec<u64>,
+        /// True if the replica may lack chunks that no replica could send.
+        #[prost(bool, tag = "2")]
+        pub accepts_lost: bool,
     }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Chunks {
