@@ -214,7 +214,8 @@ fn logs_of(job: &mut Job) -> [Option<&mut usize>; 2] {
         | Job::Kafka { .. }
         | Job::RevokeKeys
         | Job::Program { .. }
-        | Job::Operate { .. } => [None, None],
+        | Job::Operate { .. }
+        | Job::Resize { .. } => [None, None],
     }
 }
 

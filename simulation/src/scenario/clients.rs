@@ -256,6 +256,11 @@ pub enum Job {
         /// Time of the run at which it stops, in milliseconds.
         until_ms: u64,
     },
+    /// Gives the first log three replicas and one in turn, and chooses the replica that stays at random.
+    Resize {
+        /// Time after which it changes nothing more.
+        until_ms: u64,
+    },
     /// Runs receivers of PostgreSQL's WAL, and kills them.
     Receive {
         /// Index of the log in the scenario.

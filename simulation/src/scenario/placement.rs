@@ -25,8 +25,19 @@ impl Scenario {
         self
     }
 
+    /// Lets the first log have one replica, and adds a client that raises and lowers that number.
+    pub(super) fn with_resizes(mut self) -> Self {
+        self.nodes = 3;
+        self.logs[0].replicas = 1;
+        self.clients.push(ClientPlan { jobs: vec![Job::Resize { until_ms: self.timing.chaos_ms }] });
+        self
+    }
+
     /// Returns true if a client changes nodes and moves logs.
     pub(crate) fn has_operator(&self) -> bool {
-        self.clients.iter().flat_map(|client| &client.jobs).any(|job| matches!(job, Job::Operate { .. }))
+        self.clients
+            .iter()
+            .flat_map(|client| &client.jobs)
+            .any(|job| matches!(job, Job::Operate { .. } | Job::Resize { .. }))
     }
 }

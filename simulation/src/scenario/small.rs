@@ -152,6 +152,10 @@ pub(super) const FOCUSES: &[Focus] = &[
     focus("transactions", 0, 3_000, Scenario::transacting),
     focus("unnoticed-copies", 0, 4_000, |scenario, chance| scenario.calm().busy(chance, 16).losing_last_writes(chance)),
     focus("sorting", 0, 6_000, |scenario, chance| scenario.calm().sorting(chance)),
+    focus("resizes", 0, 6_000, |scenario, chance| {
+        let delays = [Kind::SlowDisk, Kind::Hold, Kind::Kill];
+        scenario.calm().with_resizes().with(Scenario::with_checkpoints).calm().often(chance, &delays)
+    }),
 ];
 
 /// From this seed on, one in so many has each focus without a weight. A weight would give the seeds of the seeded bugs other scenarios.

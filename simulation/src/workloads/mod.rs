@@ -318,6 +318,7 @@ async fn do_job(context: Context, job: Job) {
         Job::Resync { log, pause_ms } => resync::run(context, log, pause_ms).await,
         Job::Replica { log, plan } => Box::pin(replica::run(context, log, plan)).await,
         Job::Access { log, pause_ms } => Box::pin(access::run(context, log, pause_ms)).await,
+        Job::Resize { until_ms } => Box::pin(placement::resize(context, until_ms)).await,
         Job::Operate { pause_ms, until_ms } => Box::pin(placement::run(context, pause_ms, until_ms)).await,
         Job::Kafka { role, pause_ms } => Box::pin(kafka::run(context, role, pause_ms)).await,
         Job::Transactions { is_tiered } => Box::pin(kafka::transactions::run(&context, is_tiered)).await,

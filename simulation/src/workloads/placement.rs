@@ -65,6 +65,22 @@ async fn change(context: &Context) -> Option<bool> {
     }
 }
 
+/// Gives the first log three replicas and one in turn.
+pub(super) async fn resize(context: Context, until_ms: u64) {
+    let log = context.shared.logs[0].name.parse().expect("a good name");
+    // The errors are ignored, because the next round tries again.
+    while context.is_working() && now() < Duration::from_millis(until_ms) {
+        let _ = context.client.alter_log(&log, LogAlteration::default().replicas(3)).await;
+        context.pause(2_000).await;
+
+        // The preferred leader is the replica that stays.
+        let staying = NodeId::new(1 + context.below(context.addresses.len() as u64));
+        let _ = context.client.placement().lead(&log, staying).await;
+        let _ = context.client.alter_log(&log, LogAlteration::default().replicas(1)).await;
+        context.pause(500).await;
+    }
+}
+
 /// Removes the limits on copies.
 pub(crate) async fn lift_rates(context: &Context) -> Option<()> {
     let policy = PlacementPolicy::default().copy_rate(0).busy_copy_rate_per_core(0);
