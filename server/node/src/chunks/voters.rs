@@ -12,6 +12,7 @@ use quipu_protocol::{LogId, NodeId, ReplicaId, point};
 use quipu_raft::group::{Membership, MembershipChange};
 use quipu_state::catalog::Place;
 use quipu_state::log::LogReplica;
+use quipu_storage::chunks::PinId;
 use quipu_storage::journal::{EntryId, ReplicaKey};
 use tokio::sync::OwnedRwLockWriteGuard;
 
@@ -45,7 +46,7 @@ impl ChunkReplication {
 
         // The caller of a commit may have stopped waiting, or a former leader may have proposed one.
         wait_until_applied(log, status.last).await?;
-        let roots = log.local_chunk_owners().root_ids().into_iter().map(|id| id.get()).collect();
+        let roots = log.local_chunk_owners().root_ids().into_iter().map(PinId::get).collect();
         let kept = Kept { roots, accepts_lost: !self.move_deletes_a_voter(group, membership) };
 
         let added: BTreeSet<ReplicaId> = voters.difference(present).copied().collect();
