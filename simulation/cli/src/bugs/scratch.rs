@@ -125,7 +125,7 @@ impl Scratch {
 /// The workspace's manifest, with the [`VENDORED`] dependencies taken from the copy.
 fn with_vendored(manifest: &str) -> String {
     // No members of the workspace: the dependencies of their own tests are missing.
-    let excluded = manifest.replacen("[workspace]\n", "[workspace]\nexclude = [\"vendor\"]\n", 1);
+    let excluded = manifest.replacen("\nexclude = [", "\nexclude = [\"vendor\", ", 1);
     let patches = VENDORED.map(|package| format!("{package} = {{ path = \"vendor/{package}\" }}\n"));
     format!("{excluded}\n[patch.crates-io]\n{}", patches.concat())
 }
@@ -203,4 +203,17 @@ fn output(command: &mut Command) -> anyhow::Result<Vec<u8>> {
     let said = String::from_utf8_lossy(&output.stderr);
     let lines: Vec<&str> = said.lines().collect();
     bail!("{}", lines[lines.len().saturating_sub(LAST_LINES)..].join("\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn manifest_of_the_copy_is_valid_and_excludes_the_vendored_packages() {
+        let manifest = with_vendored(include_str!("../../../../Cargo.toml"));
+        let manifest: toml::Table = toml::from_str(&manifest).expect("a valid manifest");
+        let excluded = manifest["workspace"]["exclude"].as_array().expect("a list");
+        assert!(excluded.contains(&"vendor".into()), "{excluded:?}");
+    }
 }
