@@ -319,7 +319,9 @@ mod tests {
             take_due(&mut schedule, log, seconds * SECOND);
             schedule.queue_copy(log);
         }
-        assert_eq!([(); 3].map(|()| next_copy(&mut schedule)), [Some(first), Some(second), None]);
+        assert_eq!(next_copy(&mut schedule), Some(first));
+        assert_eq!(next_copy(&mut schedule), Some(second));
+        assert_eq!(next_copy(&mut schedule), None);
     }
 
     #[test]
