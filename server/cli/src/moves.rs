@@ -16,6 +16,10 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Number of blocked groups that are named.
 const NAMED_BLOCKED: usize = 10;
 
+/// The remaining time of a copy is shown once it has its size divided by this number. Until then it may be waiting for
+/// its turn, and its speed says nothing.
+const ESTIMATE_FRACTION: u64 = 100;
+
 /// Describes a move, for example `orders moves from node 1 to node 4: 12 MB of 80 MB, 6 MB/s, 11 seconds left`.
 pub(crate) fn line(moving: &Move) -> String {
     let Move { name, from, to, .. } = moving;
@@ -38,6 +42,9 @@ pub(crate) fn progress(moving: &Move) -> String {
         _ if moving.is_cancelled => "reverses a cancelled move".to_owned(),
         _ if to.is_none() || copied_bytes >= bytes => "changes its voters".to_owned(),
         None => format!("{} to copy", ByteCount(*bytes)),
+        Some(_) if *copied_bytes < bytes / ESTIMATE_FRACTION => {
+            format!("{} of {}", ByteCount(*copied_bytes), ByteCount(*bytes))
+        }
         Some(speed) => {
             let left = TimeSpan(Duration::from_millis((bytes - copied_bytes).saturating_mul(1_000) / speed));
             format!("{} of {}, {}/s, {left} left", ByteCount(*copied_bytes), ByteCount(*bytes), ByteCount(speed))
@@ -142,6 +149,8 @@ mod tests {
             elapsed = Duration::from_secs(2)
         );
         assert_eq!(line(&moving), "orders moves from node 1 to node 4: 12 MB of 80 MB, 6 MB/s, 11 seconds left");
+        let waiting = changed!(moving.clone(), copied_bytes = 2_000);
+        assert_eq!(progress(&waiting), "2 kB of 80 MB");
         let stuck = changed!(moving, from = None, obstacle = "node 4 does not answer".to_owned());
         assert_eq!(line(&stuck), "orders gets a replica on node 4: waits, because node 4 does not answer");
     }
