@@ -287,6 +287,12 @@ impl Journal {
         self.shared.scrub(from, max_bytes, done);
     }
 
+    /// Does a part of a [`survey`](Self::survey) for a replica that is running. Like a [scrub](Self::scrub), it yields to
+    /// commits, and records a corrupt frame as damage. Entries that it reports as missing may have been purged meanwhile.
+    pub fn scrub_replica(&self, key: ReplicaKey, from: Index, done: SurveyDone) {
+        self.shared.scrub_replica(key, from, done);
+    }
+
     /// All replicas that are not retired.
     pub fn replicas(&self) -> Vec<ReplicaKey> {
         self.shared.lock().keys()

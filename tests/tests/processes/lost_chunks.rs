@@ -8,9 +8,9 @@ use quipu_sdk::{Checkpoint, ChunkSize, LogConfig, LogId, Offset, ReplicaError, R
 use quipu_tests::{Cluster, History, eventually, within};
 
 use crate::checkpoints::{all_have, chunks, directory, state};
-use crate::nodes::{comes_to_list, nodes_of, one_replica};
+use crate::nodes::{comes_to_list, has_replicas, nodes_of, one_replica};
 
-/// Overwrites the largest chunk that the log has got since `before`, on a cluster of one node.
+/// Overwrites the largest chunk that the log has got since `before`, on node 1.
 pub(crate) fn damage_a_new_chunk(cluster: &Cluster, log: LogId, before: &BTreeSet<String>) {
     let node = cluster.node(1);
     let new = (&chunks(node, log) - before).into_iter().map(|name| directory(node, log).join(name));
@@ -137,4 +137,26 @@ async fn move_continues_once_a_lost_checkpoint_is_deleted() {
     move_unreadable_checkpoint(&cluster, &state(1, 1 << 20)).await;
     cluster.quipu(["checkpoint", "delete", "orders", "1"]).succeeds().await;
     move_ends(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unnoticed_damage_of_a_chunk_is_repaired_before_all_other_replicas_are_dropped() {
+    let cluster = Cluster::start(3).await;
+    let log = cluster.create("orders").await;
+    let id = cluster.describe("orders").await.log.id;
+    let checkpoint = state(1, 1 << 20);
+    let stored = cluster.client().checkpoints(&log).put(Offset::ZERO, &checkpoint).await.expect("is committed");
+    all_have(&cluster, id, &chunks(cluster.leader_of("orders").await, id)).await;
+
+    // The preferred leader is the replica that stays.
+    cluster.quipu(["log", "lead", "orders", "--node", "1"]).succeeds().await;
+    damage_a_new_chunk(&cluster, id, &BTreeSet::new());
+    fs::write(directory(cluster.node(1), id).join(stored.checkpoint.root.to_string()), "damaged").expect("is written");
+    cluster.quipu(["log", "alter", "orders", "--replicas", "1"]).succeeds().await;
+    has_replicas(&cluster, "orders", 1).await;
+
+    assert_eq!(nodes_of(&cluster, "orders").await, [1]);
+    let file = cluster.directory().join("state");
+    cluster.quipu(["checkpoint", "get", "orders", file.to_str().expect("UTF-8")]).succeeds().await;
+    assert!(fs::read(file).expect("a file") == checkpoint);
 }

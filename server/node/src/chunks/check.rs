@@ -11,7 +11,7 @@ use bytes::Bytes;
 use quipu_protocol::chunk_list::{ChunkList, ChunkRef, Level};
 use quipu_protocol::{Digest, LogId, Offset, point};
 use quipu_raft::types::Volume;
-use quipu_state::log::ChunkOwners;
+use quipu_state::log::{ChunkOwners, LogReplica};
 use quipu_storage::chunks::PinId;
 
 use super::fetch::Fetcher;
@@ -60,6 +60,39 @@ impl ChunkReplication {
         if is_established && !is_joining { Role::Established } else { Role::New }
     }
 
+    /// Reads all chunks that `replica` needs from this node's disk. If one is missing or damaged, this fails, and
+    /// schedules the check that replaces it.
+    pub(crate) async fn read_all_chunks(&self, replica: &LogReplica) -> Result<(), ChunkError> {
+        let log = replica.key().group;
+        let fetcher = self.fetcher(log);
+        let mut unreadable = BTreeSet::new();
+        for hash in self.named_chunks(replica).await? {
+            if fetcher.read_without_check(hash).await?.is_none() {
+                unreadable.insert(hash);
+            }
+        }
+        // A checkpoint may have been deleted meanwhile, together with its chunks.
+        let still_named = self.named_chunks(replica).await?;
+        let Some(hash) = unreadable.intersection(&still_named).next() else { return Ok(()) };
+        self.chunks.check_soon(log);
+        Err(ChunkError::Unavailable(format!("chunk {hash} is missing or damaged on this node")))
+    }
+
+    /// Returns the chunks that the checkpoints and the archive of `replica` consist of. Asks the peers for lists that
+    /// this node cannot read, and fails if one is lost.
+    async fn named_chunks(&self, replica: &LogReplica) -> Result<BTreeSet<Digest>, ChunkError> {
+        let log = replica.key().group;
+        let mut check = Check::new(self.fetcher(log), Role::Established);
+        check.read_roots(&replica.local_chunk_owners()).await?;
+        match check.lost.first() {
+            Some(list) => {
+                self.chunks.check_soon(log);
+                Err(ChunkError::Missing(*list))
+            }
+            None => Ok(check.named),
+        }
+    }
+
     async fn remove_all(&self, log: LogId) -> Result<(), ChunkError> {
         // The results of earlier checks are reset, because the log may be moved back to this node.
         self.chunks.update(log, |tracked| {
@@ -92,7 +125,7 @@ impl ChunkReplication {
         if role == Role::New {
             fetcher = fetcher.over_slow_links();
         }
-        let mut check = Check { fetcher, role, named: BTreeSet::new(), growth: BTreeSet::new(), lost: Vec::new() };
+        let mut check = Check::new(fetcher, role);
         check.read_roots(state).await?;
         let (stored, damaged) = chunks.on_disk(move |store| Ok((store.list(log)?, store.damaged(log)))).await?;
 
@@ -130,7 +163,11 @@ struct Check<'a> {
     lost: Vec<Digest>,
 }
 
-impl Check<'_> {
+impl<'a> Check<'a> {
+    const fn new(fetcher: Fetcher<'a>, role: Role) -> Self {
+        Self { fetcher, role, named: BTreeSet::new(), growth: BTreeSet::new(), lost: Vec::new() }
+    }
+
     /// Reads all roots of `state`, and fills [`named`](Self::named) and [`growth`](Self::growth).
     async fn read_roots(&mut self, state: &ChunkOwners) -> Result<(), ChunkError> {
         let Fetcher { owner, log, .. } = self.fetcher;

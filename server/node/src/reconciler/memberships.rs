@@ -16,7 +16,9 @@ use quipu_protocol::{LogId, ReplicaId, Term};
 use quipu_raft::group::Role;
 use quipu_raft::peers::{EndpointError, LocalReplica};
 use quipu_state::catalog;
+use quipu_storage::journal::ReplicaKey;
 
+use super::last_replica::LastReplicas;
 use super::{PASS_INTERVAL, Scope};
 use crate::catalog_client::CatalogClient;
 use crate::chunks::ChunkReplication;
@@ -37,6 +39,7 @@ pub(super) struct Memberships {
     catalog: Arc<CatalogClient>,
     chunk_replication: Arc<ChunkReplication>,
     leadership: Arc<Leadership>,
+    last_replicas: Arc<LastReplicas>,
     /// Groups whose membership may not be what it should be.
     #[new(default)]
     unsettled: Mutex<BTreeSet<LogId>>,
@@ -212,6 +215,10 @@ impl Memberships {
                 let Ok(_lock) = self.chunk_replication.admit_voters(group, change).await else {
                     return Ok(Progress::Postponed);
                 };
+                let key = ReplicaKey { group, replica: local.replica };
+                if !self.last_replicas.allows(key, change) {
+                    return Ok(Progress::Postponed);
+                }
                 tracing::info!(group = group.get(), step = ?change, "changing a membership");
                 quipu_protocol::point!("membership-step");
                 local.endpoint.change_membership(change.clone(), term).await?;

@@ -25,6 +25,7 @@
 //! - Only a group's leader changes its membership. The only exception is `quipu recover`.
 
 mod assignments;
+mod last_replica;
 mod memberships;
 mod removal;
 
@@ -33,6 +34,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use assignments::Assignments;
+use last_replica::LastReplicas;
 use memberships::Memberships;
 use quipu_formats::stored;
 use quipu_protocol::{LogId, NodeId};
@@ -91,6 +93,13 @@ impl Reconciler {
         leadership: &Arc<Leadership>,
         replicas: &Arc<Replicas>,
     ) -> Self {
+        let last_replicas = LastReplicas::new(
+            context.clone(),
+            reconcile_queue.clone(),
+            catalog.clone(),
+            table.clone(),
+            chunk_replication.clone(),
+        );
         Self {
             context: Arc::clone(context),
             reconcile_queue: Arc::clone(reconcile_queue),
@@ -104,6 +113,7 @@ impl Reconciler {
                 catalog.clone(),
                 chunk_replication.clone(),
                 leadership.clone(),
+                Arc::new(last_replicas),
             )),
             nodes: BTreeMap::new(),
             version: None,

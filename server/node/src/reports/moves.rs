@@ -35,6 +35,9 @@ pub(crate) struct NodeFacts {
 pub(crate) const LOST: &str = "it is lost, unless its disks recover: check them first. Otherwise save what \
                                `quipu read --local` still finds, and use `quipu log delete`";
 
+/// Reason why a log is not lowered to one replica at once.
+const READS_LAST_REPLICA: &str = "the replica that stays has to be read completely first";
+
 /// The groups that any node has found to be lost.
 pub(crate) fn lost_logs(survey: &Survey) -> BTreeSet<LogId> {
     survey.values().flat_map(|facts| &facts.lost).copied().collect()
@@ -83,7 +86,8 @@ impl Reports {
             moving.copied_bytes = largest_size(&replicas).unwrap_or(0);
         }
         if moving.obstacle.is_empty() {
-            moving.obstacle = obstacle_of_chunks(&moving, &replicas).unwrap_or_default().to_owned();
+            let last_replica = log.is_lowered_to_one_replica().then_some(READS_LAST_REPLICA);
+            moving.obstacle = obstacle_of_chunks(&moving, &replicas).or(last_replica).unwrap_or_default().to_owned();
         }
         moving
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quipu_protocol::v1::replica_description::{Role, State};
 use quipu_protocol::v1::{self, ReplicaDescription};
-use quipu_protocol::{Offset, ReplicaId};
+use quipu_protocol::{LogAlteration, Offset, ReplicaId};
 use quipu_raft::group::StopReason;
 use quipu_storage::journal::ReplicaKey;
 use quipu_storage::{Disk, Kv as _, MemoryDisk, Space};
@@ -115,6 +115,35 @@ async fn scrub_finds_damage_on_a_follower_which_repairs_it_from_a_peer() {
     let status = cluster.node(leader).reports().cluster_status().await;
     let node = status.nodes.into_iter().find(|node| node.id == follower).expect("the node");
     assert_eq!((node.damaged_replicas, node.refetched_entries > 0), (0, true));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unnoticed_damage_is_repaired_before_all_other_replicas_are_dropped() {
+    lowering_to_one_replica_keeps_all_values(rot).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replica_with_an_unnoticed_damaged_header_is_replaced_before_the_others_are_dropped() {
+    lowering_to_one_replica_keeps_all_values(rot_header).await;
+}
+
+async fn lowering_to_one_replica_keeps_all_values(spoil: fn(&MemoryDisk, u64)) {
+    let mut cluster = Cluster::new(3).with_segments_of(1 << 20).without_cache().with_stable_leaders();
+    let all = filled(&mut cluster).await;
+    // The preferred leader is the replica that stays.
+    let (staying, _) = cluster.leader("orders").await;
+    spoil(&cluster.image(staying).0, 3);
+
+    let one_replica = LogAlteration { replicas: Some(Some(1)), ..LogAlteration::default() };
+    cluster.node(1).alter_log(&log_name("orders"), None, one_replica).await.expect("it is altered");
+    let remaining = async || {
+        let described = cluster.node(staying).describe_log(&log_name("orders"), None).await.ok()?;
+        let [only] = described.replicas.try_into().ok()?;
+        Some(only)
+    };
+    let only = cluster.eventually("one replica remains", remaining).await;
+    assert_eq!(only.node, staying);
+    assert_eq!(own_copy(&cluster, staying).await, all);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

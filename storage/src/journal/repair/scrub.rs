@@ -10,11 +10,12 @@ use std::sync::Arc;
 
 use quipu_protocol::{Index, point};
 
+use super::SurveyDone;
 use crate::disk::AlignedBuffer;
 use crate::journal::Shared;
 use crate::journal::config::LARGE_FRAME_BYTES;
 use crate::journal::entry::ReplicaKey;
-use crate::journal::error::ReadError;
+use crate::journal::error::{DamagedPart, ReadError};
 use crate::journal::index::{self, SnapshotRef};
 use crate::journal::manifest::Segment;
 use crate::journal::read::queue::ReadClass;
@@ -59,6 +60,19 @@ impl Shared {
         let max_bytes = max_bytes.max(1);
         let scrub = move |shared: &Arc<Self>| shared.scrub_portion(from, max_bytes);
         self.queue_read(ReadClass::Background, scrub, |_, scrubbed| done(scrubbed));
+    }
+
+    /// See [`Journal::scrub_replica`](crate::journal::Journal::scrub_replica).
+    pub(in crate::journal) fn scrub_replica(self: &Arc<Self>, key: ReplicaKey, from: Index, done: SurveyDone) {
+        let scrub = move |shared: &Arc<Self>| {
+            let survey = shared.survey_portion(key, from)?;
+            let mut findings = survey.corrupt_ranges.iter().map(|corrupt| corrupt.damage);
+            if let Some(damage) = findings.find(|damage| damage.part != DamagedPart::Missing) {
+                shared.record_damage(key, damage);
+            }
+            Ok(survey)
+        };
+        self.queue_read(ReadClass::Background, scrub, |_, survey| done(survey));
     }
 
     fn scrub_portion(self: &Arc<Self>, from: Option<ScrubPosition>, max_bytes: u64) -> Result<Scrubbed, ReadError> {

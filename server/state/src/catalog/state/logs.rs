@@ -74,6 +74,12 @@ pub struct Move {
 }
 
 impl CatalogLog {
+    /// Returns true while replicas are dropped because the log is to have a single one.
+    pub fn is_lowered_to_one_replica(&self) -> bool {
+        let only_drops = self.moving.as_ref().is_some_and(|moving| moving.to.is_none() && !moving.is_cancelled);
+        only_drops && self.config.replicas == Some(1)
+    }
+
     /// Returns the replica that `node` should run for this group.
     pub fn replica_on(&self, node: NodeId) -> Option<ReplicaId> {
         self.wanted.iter().find(|place| place.node == node).map(|place| place.replica)
