@@ -24,8 +24,8 @@ async fn is_unchanged(cluster: &Cluster) {
     cluster.quipu(["read", "users"]).succeeds().await.prints("b\n");
 }
 
-/// Starts `command`, and returns once it has read a part of the file at `path`.
-async fn has_begun_to_read(command: Command, path: &std::path::Path) -> Child {
+/// Starts `command`, and returns once it has read more than `bytes` of the file at `path`.
+async fn has_read_beyond(command: Command, path: &std::path::Path, bytes: u64) -> Child {
     let child = command.spawn();
     let process = format!("/proc/{}", child.id().expect("it runs"));
     eventually("the command reads its file", async || {
@@ -33,7 +33,8 @@ async fn has_begun_to_read(command: Command, path: &std::path::Path) -> Child {
         let mut open = files.filter(|file| fs::read_link(file.path()).is_ok_and(|target| target == path));
         let number = open.next().ok_or("it is not open")?.file_name();
         let info = fs::read_to_string(format!("{process}/fdinfo/{}", number.display())).unwrap_or_default();
-        if info.starts_with("pos:") && !info.starts_with("pos:\t0\n") { Ok(()) } else { Err(info) }
+        let position = info.lines().find_map(|line| line.strip_prefix("pos:")?.trim().parse::<u64>().ok());
+        if position.is_some_and(|position| position > bytes) { Ok(()) } else { Err(info) }
     })
     .await;
     child
@@ -73,7 +74,7 @@ async fn file_that_changes_during_a_put_replaces_no_checkpoint() {
         let file = File::create(&path).expect("a file");
         file.set_len(100 << 30).expect("is extended");
         let put = cluster.quipu(["checkpoint", "put", "users", "--offset", "2", path.to_str().expect("text")]);
-        let put = has_begun_to_read(put, &path).await;
+        let put = has_read_beyond(put, &path, 0).await;
         change(&file).expect("is changed");
         is_refused_for_a_change(put).await;
         is_unchanged(&cluster).await;
@@ -97,7 +98,8 @@ async fn append_stores_no_unfinished_line_of_a_failed_input() {
     fs::write(&path, "ab\n".repeat(400_000)).expect("is written");
     cluster.node(1).pause();
     let append = cluster.quipu(["append", "orders", "--file", path.to_str().expect("text")]);
-    let append = has_begun_to_read(append, &path).await;
+    // The command checks the file after each read of 256 KiB. Only a second read shows that it has accepted the first.
+    let append = has_read_beyond(append, &path, 256 << 10).await;
     File::options().write(true).open(&path).and_then(|file| file.set_len(900_001)).expect("is cut within a line");
     cluster.node(1).goes_on();
     is_refused_for_a_change(append).await;
