@@ -137,7 +137,11 @@ impl Run<'_> {
     /// Returns true if the disk of `node` may hold a catalog without it. Its process ends only later.
     pub(super) fn is_being_removed(&self, node: u64) -> bool {
         let phase = self.newest_catalog(|catalog| catalog.nodes().get(&NodeId::new(node)).map(|entry| entry.phase));
-        matches!(phase, Some(None | Some(NodePhase::Removing)))
+        match phase {
+            Some(phase) => matches!(phase, None | Some(NodePhase::Removing)),
+            // Every node with the newest catalog is down.
+            None => self.scenario.has_operator(),
+        }
     }
 
     /// Empties the disk of a removed node, so that it joins as a new one. That puts no copy in doubt.

@@ -107,6 +107,12 @@ pub enum RecoveryError {
          another node"
     )]
     NoCatalog,
+    /// The directory's own catalog says that its node has left the cluster, and has given up its replicas.
+    #[error("node {node} was removed from its cluster; recover the cluster from the data directory of another node")]
+    Removed {
+        /// The node.
+        node: NodeId,
+    },
     /// Another node of the cluster is running. It may have newer data.
     #[error(
         "node {node} is running at {address}; stop all nodes of the cluster first. To restore a copy beside its \
@@ -203,6 +209,9 @@ impl Recovery {
             return Err(RecoveryError::NoCatalog);
         }
         let mut catalog = Shared::last_state(Catalog::default(), self.context.journal(), key).await?;
+        if catalog.has_removed(here, self.context.disk_incarnation()) {
+            return Err(RecoveryError::Removed { node: here });
+        }
         // A copy from before this disk joined names the replicas of the node's former disk.
         if !catalog.has_disk(here, self.context.disk_incarnation()) {
             return Err(RecoveryError::NoCatalog);
