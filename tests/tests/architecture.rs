@@ -56,7 +56,7 @@ const CRATES: &[(&str, &str, &[&str])] = &[
     ),
     (
         "server",
-        "quipu-server",
+        "quipu-services",
         &[
             "quipu-objects",
             "quipu-kafka",
