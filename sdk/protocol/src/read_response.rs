@@ -38,8 +38,8 @@ const START: u32 = 2;
 const END: u32 = 3;
 const NEXT: u32 = 4;
 const LOG_ID: u32 = 5;
-const COMPACTION: u32 = 6;
-const STALENESS: u32 = 50;
+const STALENESS: u32 = 6;
+const COMPACTION: u32 = 7;
 
 impl ReadResponse {
     fn numbers(&self) -> [(u32, &u64); 4] {
@@ -59,11 +59,11 @@ impl prost::Message for ReadResponse {
                 uint64::encode(tag, number, buffer);
             }
         }
-        if let Some(compaction) = &self.compaction {
-            message::encode(COMPACTION, compaction, buffer);
-        }
         if let Some(staleness) = &self.staleness {
             message::encode(STALENESS, staleness, buffer);
+        }
+        if let Some(compaction) = &self.compaction {
+            message::encode(COMPACTION, compaction, buffer);
         }
     }
 
@@ -127,7 +127,7 @@ mod tests {
         next: u64,
         #[prost(uint64, tag = "5")]
         log_id: u64,
-        #[prost(message, optional, tag = "50")]
+        #[prost(message, optional, tag = "6")]
         staleness: Option<Staleness>,
     }
 
@@ -188,8 +188,8 @@ mod tests {
             (3, "end"),
             (4, "next"),
             (5, "log_id"),
-            (50, "staleness"),
-            (6, "compaction"),
+            (6, "staleness"),
+            (7, "compaction"),
         ];
         assert_eq!(documented, here);
     }

@@ -98,7 +98,6 @@ pub(super) fn response(request: u64, log: LogId, outcome: Result<Appended, v1::E
         Ok(appended) => Outcome::Appended(v1::Appended {
             start: appended.range.start().get(),
             end: appended.range.end().get(),
-            durability: v1::Durability::QuorumFsync.into(),
             duplicate: appended.duplicate,
             log_id: log.get(),
         }),

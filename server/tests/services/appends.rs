@@ -54,7 +54,6 @@ async fn appends_of_a_stream_get_their_offsets_in_order() {
     for request in 0..500 {
         let (answered, Outcome::Appended(appended)) = stream.answer().await else { panic!("is refused") };
         assert_eq!((answered, appended.start, appended.end), (request, next, next + 2));
-        assert_eq!(appended.durability(), v1::Durability::QuorumFsync);
         next = appended.end;
     }
     assert_eq!(node.end().await, 1000);

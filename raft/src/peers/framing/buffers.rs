@@ -17,7 +17,7 @@ use quipu_formats::peer::{Append, Entry, Request, request};
 const MIN_SHARED_BYTES: usize = 16 << 10;
 
 /// Numbers of the protobuf fields `Request.append`, `Append.entries` and `Entry.payload`.
-const APPEND: u32 = 10;
+const APPEND: u32 = 5;
 const ENTRIES: u32 = 4;
 const PAYLOAD: u32 = 3;
 

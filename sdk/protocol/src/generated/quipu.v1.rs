@@ -12,7 +12,7 @@ pub struct Error {
     /// Kind, for programs. Unset if the client does not know the kind yet.
     #[prost(
         oneof = "error::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 70, 71, 72, 73, 40, 50, 51, 52, 60, 80, 90, 91, 92, 93, 94, 95, 100"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42"
     )]
     pub kind: ::core::option::Option<error::Kind>,
 }
@@ -69,39 +69,39 @@ pub mod error {
         OffsetMismatch(super::OffsetMismatch),
         #[prost(message, tag = "25")]
         EpochMismatch(super::EpochMismatch),
-        #[prost(message, tag = "70")]
+        #[prost(message, tag = "26")]
         UnknownReaderGroup(super::UnknownReaderGroup),
-        #[prost(message, tag = "71")]
+        #[prost(message, tag = "27")]
         UnknownReaderMember(super::UnknownReaderMember),
-        #[prost(message, tag = "72")]
+        #[prost(message, tag = "28")]
         OtherPattern(super::OtherPattern),
-        #[prost(message, tag = "73")]
+        #[prost(message, tag = "29")]
         NoMatchingLogs(super::NoMatchingLogs),
-        #[prost(message, tag = "40")]
+        #[prost(message, tag = "30")]
         CursorRefused(super::CursorRefused),
-        #[prost(message, tag = "50")]
+        #[prost(message, tag = "31")]
         TooStale(super::TooStale),
-        #[prost(message, tag = "51")]
+        #[prost(message, tag = "32")]
         NotYetApplied(super::NotYetApplied),
-        #[prost(message, tag = "52")]
+        #[prost(message, tag = "33")]
         RecordsHeld(super::RecordsHeld),
-        #[prost(message, tag = "60")]
+        #[prost(message, tag = "34")]
         OtherCluster(super::OtherCluster),
-        #[prost(message, tag = "80")]
+        #[prost(message, tag = "35")]
         CheckpointRefused(super::CheckpointRefused),
-        #[prost(message, tag = "90")]
+        #[prost(message, tag = "36")]
         Unauthenticated(super::Unauthenticated),
-        #[prost(message, tag = "91")]
+        #[prost(message, tag = "37")]
         PermissionDenied(super::PermissionDenied),
-        #[prost(message, tag = "92")]
+        #[prost(message, tag = "38")]
         Throttled(super::Throttled),
-        #[prost(message, tag = "93")]
+        #[prost(message, tag = "39")]
         QuotaExceeded(super::QuotaExceeded),
-        #[prost(message, tag = "94")]
+        #[prost(message, tag = "40")]
         UnknownUser(super::UnknownUser),
-        #[prost(message, tag = "95")]
+        #[prost(message, tag = "41")]
         UserExists(super::UserExists),
-        #[prost(message, tag = "100")]
+        #[prost(message, tag = "42")]
         TransactionRefused(super::TransactionRefused),
     }
 }
@@ -977,7 +977,7 @@ pub struct ListUsersRequest {
     #[prost(string, tag = "2")]
     pub user: ::prost::alloc::string::String,
     /// Lists only the caller, which needs no permission.
-    #[prost(bool, tag = "11")]
+    #[prost(bool, tag = "3")]
     pub oneself: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3447,10 +3447,10 @@ pub struct AppendRequest {
     /// most 16, each of another cursor. A repeat of a successful append does not commit
     /// again. Empty, or encoded CarriedCommits: the size of bytes can be checked
     /// before decoding.
-    #[prost(bytes = "bytes", tag = "40")]
+    #[prost(bytes = "bytes", tag = "7")]
     pub cursors: ::prost::bytes::Bytes,
     /// True to have the append rejected by a log that would replace its timestamps (append_time).
-    #[prost(bool, tag = "44")]
+    #[prost(bool, tag = "8")]
     pub keeps_timestamps: bool,
 }
 /// Content of AppendRequest.cursors.
@@ -3476,6 +3476,7 @@ pub mod append_response {
         Error(super::Error),
     }
 }
+/// A majority of the log's replicas has fsynced the records before this answer was sent.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Appended {
     /// The records have the offsets start..end.
@@ -3483,13 +3484,11 @@ pub struct Appended {
     pub start: u64,
     #[prost(uint64, tag = "2")]
     pub end: u64,
-    #[prost(enumeration = "Durability", tag = "3")]
-    pub durability: i32,
     /// True if this answers a repeat of an append that had succeeded before.
-    #[prost(bool, tag = "4")]
+    #[prost(bool, tag = "3")]
     pub duplicate: bool,
     /// The log's id.
-    #[prost(uint64, tag = "5")]
+    #[prost(uint64, tag = "4")]
     pub log_id: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3514,21 +3513,21 @@ pub struct ReadRequest {
     pub log_id: u64,
     /// Waits until the replica has applied everything before this offset, for example the
     /// end that a barrier returned. 0 for no wait.
-    #[prost(uint64, tag = "50")]
+    #[prost(uint64, tag = "10")]
     pub at_least: u64,
     /// Maximum time of that wait, ms, up to 60,000. The read then fails with NotYetApplied.
-    #[prost(uint32, tag = "51")]
+    #[prost(uint32, tag = "11")]
     pub wait_ms: u32,
     /// For LOCAL reads only: maximum age of every answer, ms. The replica returns TooStale
     /// instead of an older answer. Unset for any age.
-    #[prost(uint64, optional, tag = "52")]
+    #[prost(uint64, optional, tag = "12")]
     pub max_age_ms: ::core::option::Option<u64>,
     /// Background reads of a node share server.background_read_bytes_per_second while it replicates
     /// appends. An idle node does not limit them.
-    #[prost(bool, tag = "53")]
+    #[prost(bool, tag = "13")]
     pub background: bool,
     /// Set if the read belongs to a resync session.
-    #[prost(message, optional, tag = "54")]
+    #[prost(message, optional, tag = "14")]
     pub session: ::core::option::Option<SessionReport>,
     #[prost(oneof = "read_request::From", tags = "2, 3, 4")]
     pub from: ::core::option::Option<read_request::From>,
@@ -3575,17 +3574,17 @@ pub struct TrimRequest {
     pub to: u64,
     /// Trims even if cursors hold the records, and ends these holds. Otherwise such a trim
     /// is rejected as RecordsHeld.
-    #[prost(bool, tag = "50")]
+    #[prost(bool, tag = "3")]
     pub force: bool,
     /// See AppendRequest.
-    #[prost(uint64, tag = "3")]
+    #[prost(uint64, tag = "4")]
     pub log_id: u64,
     /// If set, even a forced trim is rejected as RecordsHeld if it would delete other checkpoints than these.
-    #[prost(message, optional, tag = "51")]
+    #[prost(message, optional, tag = "5")]
     pub deletable: ::core::option::Option<CheckpointIds>,
     /// Writer epoch of the caller. If set, the call is rejected as Fenced or EpochAhead unless this is
     /// the log's epoch. A primary should always set it, so that it cannot trim after it was replaced.
-    #[prost(uint64, optional, tag = "4")]
+    #[prost(uint64, optional, tag = "6")]
     pub writer_epoch: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3596,10 +3595,10 @@ pub struct TrimResponse {
     #[prost(uint64, tag = "2")]
     pub end: u64,
     /// Holds that the trim has ended: by force, or because they exceeded max_hold_bytes.
-    #[prost(message, repeated, tag = "50")]
+    #[prost(message, repeated, tag = "3")]
     pub ended_holds: ::prost::alloc::vec::Vec<Hold>,
     /// The log's id.
-    #[prost(uint64, tag = "3")]
+    #[prost(uint64, tag = "4")]
     pub log_id: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3653,39 +3652,11 @@ pub struct OffsetsResponse {
     #[prost(uint64, tag = "3")]
     pub log_id: u64,
     /// Set for LOCAL answers.
-    #[prost(message, optional, tag = "50")]
+    #[prost(message, optional, tag = "4")]
     pub staleness: ::core::option::Option<Staleness>,
     /// The last stable offset: the first one of the oldest open transaction, or else `end`. Reads stop there.
-    #[prost(uint64, tag = "4")]
+    #[prost(uint64, tag = "5")]
     pub stable_end: u64,
-}
-/// Guarantee of an acknowledgement.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum Durability {
-    Unspecified = 0,
-    /// Fsynced by a majority of the log's replicas before the answer was sent.
-    QuorumFsync = 1,
-}
-impl Durability {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Unspecified => "DURABILITY_UNSPECIFIED",
-            Self::QuorumFsync => "DURABILITY_QUORUM_FSYNC",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "DURABILITY_UNSPECIFIED" => Some(Self::Unspecified),
-            "DURABILITY_QUORUM_FSYNC" => Some(Self::QuorumFsync),
-            _ => None,
-        }
-    }
 }
 /// Consistency of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -4232,27 +4203,27 @@ pub struct DescribeLogResponse {
     pub age_retention_held: bool,
     /// Number of cursors in that replica's state, their bytes there, and the bytes of the
     /// cursor commands in all entries so far.
-    #[prost(uint64, tag = "40")]
+    #[prost(uint64, tag = "10")]
     pub cursors: u64,
-    #[prost(uint64, tag = "41")]
+    #[prost(uint64, tag = "11")]
     pub cursor_bytes: u64,
-    #[prost(uint64, tag = "42")]
+    #[prost(uint64, tag = "12")]
     pub cursor_entry_bytes: u64,
     /// Active holds in that replica's state, sorted by cursor.
-    #[prost(message, repeated, tag = "45")]
+    #[prost(message, repeated, tag = "13")]
     pub holds: ::prost::alloc::vec::Vec<HoldUsage>,
     /// Set while the log keeps records that are older than `retention_ms` by the clock: time
     /// without a leader, and jumps of clocks, do not count for their age. Time that does not
     /// count, and time at which the oldest of them are trimmed, in milliseconds since 1970.
-    #[prost(uint64, tag = "100")]
+    #[prost(uint64, tag = "14")]
     pub uncounted_ms: u64,
-    #[prost(sint64, tag = "101")]
+    #[prost(sint64, tag = "15")]
     pub trimmed_at: i64,
     /// Clusters from which this one was recovered, oldest first.
-    #[prost(message, repeated, tag = "30")]
+    #[prost(message, repeated, tag = "16")]
     pub origins: ::prost::alloc::vec::Vec<LogOrigin>,
     /// Set if the log has an archive.
-    #[prost(message, optional, tag = "10")]
+    #[prost(message, optional, tag = "17")]
     pub archive: ::core::option::Option<ArchiveSummary>,
 }
 /// The records that a log shares with the log of the same id in a cluster from which this
@@ -4293,10 +4264,10 @@ pub struct ReplicaDescription {
     #[prost(uint64, tag = "9")]
     pub end: u64,
     /// Time at which damage was found, ms since 1970; 0 if it is not damaged.
-    #[prost(int64, tag = "20")]
+    #[prost(int64, tag = "10")]
     pub damaged_since: i64,
     /// Entries fetched from other replicas to replace damaged ones, since the node started.
-    #[prost(uint64, tag = "21")]
+    #[prost(uint64, tag = "11")]
     pub refetched_entries: u64,
 }
 /// Nested message and enum types in `ReplicaDescription`.
@@ -4411,7 +4382,7 @@ pub mod replica_description {
 pub struct StatusRequest {
     /// Returns only the cluster's id and the numbers and addresses of its nodes, without
     /// asking the other nodes.
-    #[prost(bool, tag = "60")]
+    #[prost(bool, tag = "1")]
     pub addresses_only: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4427,25 +4398,25 @@ pub struct StatusResponse {
     #[prost(uint64, tag = "4")]
     pub catalog_leader: u64,
     /// Cluster from which this one was recovered last, and the time, ms since 1970; 0 for none.
-    #[prost(uint64, tag = "30")]
+    #[prost(uint64, tag = "5")]
     pub recovered_from: u64,
-    #[prost(int64, tag = "31")]
+    #[prost(int64, tag = "6")]
     pub recovered_at: i64,
     /// Groups that have no majority until nodes return.
-    #[prost(message, optional, tag = "130")]
+    #[prost(message, optional, tag = "7")]
     pub without_majority: ::core::option::Option<GroupProblems>,
     /// Groups that can never have a leader again, as far as the nodes that answer know. If
     /// not all are named, there may be more than `count`.
-    #[prost(message, optional, tag = "131")]
+    #[prost(message, optional, tag = "8")]
     pub lost: ::core::option::Option<GroupProblems>,
     /// Moves in progress, at most 100. Only those of logs that the caller may monitor.
-    #[prost(message, repeated, tag = "132")]
+    #[prost(message, repeated, tag = "9")]
     pub moves: ::prost::alloc::vec::Vec<Move>,
     /// Groups that would have no majority after the loss of one zone.
-    #[prost(message, optional, tag = "133")]
+    #[prost(message, optional, tag = "10")]
     pub zone_risks: ::core::option::Option<GroupProblems>,
     /// Nodes with an empty data directory that cannot join without an operator, sorted by id.
-    #[prost(message, repeated, tag = "134")]
+    #[prost(message, repeated, tag = "11")]
     pub waiting_nodes: ::prost::alloc::vec::Vec<WaitingNode>,
 }
 /// A node with an empty data directory that asks to join, and is refused until an operator acts.
@@ -4583,52 +4554,52 @@ pub struct NodeStatus {
     #[prost(uint64, tag = "6")]
     pub cpu_micros: u64,
     /// Counters of its services; unset if the node is down.
-    #[prost(message, optional, tag = "20")]
+    #[prost(message, optional, tag = "7")]
     pub services: ::core::option::Option<ServiceCounters>,
     /// Number of damaged replicas on the node.
-    #[prost(uint64, tag = "21")]
+    #[prost(uint64, tag = "8")]
     pub damaged_replicas: u64,
     /// Entries fetched from other nodes to replace damaged ones, since the process started.
-    #[prost(uint64, tag = "22")]
+    #[prost(uint64, tag = "9")]
     pub refetched_entries: u64,
     /// Its wall clock - median of its peers' clocks, milliseconds. Unset without peers, if
     /// no peer was reachable lately, and if the node is down.
-    #[prost(sint64, optional, tag = "23")]
+    #[prost(sint64, optional, tag = "10")]
     pub clock_ahead_ms: ::core::option::Option<i64>,
     /// True while it does not trim the logs that it leads by age, because its clock differs
     /// too much from its peers' clocks, or these are unknown.
-    #[prost(bool, tag = "24")]
+    #[prost(bool, tag = "11")]
     pub age_retention_held: bool,
     /// Time for which its disk has completed no write while some are pending, milliseconds;
     /// 0 below 2000. The node leads no log meanwhile.
-    #[prost(uint64, tag = "90")]
+    #[prost(uint64, tag = "12")]
     pub disk_stalled_ms: u64,
     /// Set while its disk is too full for appends.
-    #[prost(message, optional, tag = "80")]
+    #[prost(message, optional, tag = "13")]
     pub low_space: ::core::option::Option<LowSpace>,
     /// Logs that use the most space on its disk, the largest first; at most 3.
-    #[prost(message, repeated, tag = "81")]
+    #[prost(message, repeated, tag = "14")]
     pub largest_logs: ::prost::alloc::vec::Vec<DiskUsage>,
     /// Use of its file system. Unset if the node is down.
-    #[prost(message, optional, tag = "82")]
+    #[prost(message, optional, tag = "15")]
     pub disk: ::core::option::Option<DiskAccount>,
     /// Unset if the node does not use TLS, or is down.
-    #[prost(message, optional, tag = "120")]
+    #[prost(message, optional, tag = "16")]
     pub security: ::core::option::Option<NodeSecurity>,
     /// Replicas that cannot stand in for those of another node: they do not vote yet, have
     /// failed, or have not caught up since they started. Lost logs do not count.
-    #[prost(message, optional, tag = "130")]
+    #[prost(message, optional, tag = "17")]
     pub absent_replicas: ::core::option::Option<GroupProblems>,
-    #[prost(message, optional, tag = "7")]
+    #[prost(message, optional, tag = "18")]
     pub archive: ::core::option::Option<ArchiveStatus>,
     /// Peers that it reaches only through a third node.
-    #[prost(message, repeated, tag = "8")]
+    #[prost(message, repeated, tag = "19")]
     pub detours: ::prost::alloc::vec::Vec<Detour>,
     /// Set while it leaves its leaderships to other nodes, because it keeps failing.
-    #[prost(message, optional, tag = "9")]
+    #[prost(message, optional, tag = "20")]
     pub probation: ::core::option::Option<Probation>,
     /// Set if a node of another cluster has called it as a peer in the last 10 seconds.
-    #[prost(message, optional, tag = "10")]
+    #[prost(message, optional, tag = "21")]
     pub foreign_caller: ::core::option::Option<ForeignCaller>,
 }
 /// Nested message and enum types in `NodeStatus`.
@@ -4755,12 +4726,12 @@ pub struct DiskUsage {
     #[prost(sint64, tag = "4")]
     pub hold_until: i64,
     /// Set if this node leads the log. See DescribeLogResponse.
-    #[prost(uint64, tag = "100")]
+    #[prost(uint64, tag = "5")]
     pub uncounted_ms: u64,
-    #[prost(sint64, tag = "101")]
+    #[prost(sint64, tag = "6")]
     pub trimmed_at: i64,
     /// Bytes of the chunks of its checkpoints and uploads.
-    #[prost(uint64, tag = "5")]
+    #[prost(uint64, tag = "7")]
     pub checkpoint_bytes: u64,
 }
 /// Use of a node's file system, in bytes. The first seven fields add up to its size.
@@ -8358,10 +8329,10 @@ pub struct InspectNodeResponse {
     /// The last 20 topics whose settings the node has refused to Kafka's clients within an hour.
     #[prost(message, repeated, tag = "4")]
     pub refused_topics: ::prost::alloc::vec::Vec<RefusedTopic>,
-    #[prost(message, repeated, tag = "9")]
+    #[prost(message, repeated, tag = "5")]
     pub kafka_listeners: ::prost::alloc::vec::Vec<KafkaListener>,
     /// Reason why the last load of the OpenID provider's keys has failed; empty if it has not.
-    #[prost(string, tag = "18")]
+    #[prost(string, tag = "6")]
     pub provider_failure: ::prost::alloc::string::String,
 }
 /// A listener of a node for Kafka's clients.

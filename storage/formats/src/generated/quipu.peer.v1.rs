@@ -27,25 +27,25 @@ pub struct Introduction {
     #[prost(message, repeated, tag = "8")]
     pub founders: ::prost::alloc::vec::Vec<Founder>,
     /// The last starts of the data directory, this one included.
-    #[prost(message, repeated, tag = "90")]
+    #[prost(message, repeated, tag = "9")]
     pub starts: ::prost::alloc::vec::Vec<DiskStart>,
     /// True if the node has emptied its data directory after its removal, and has not joined since.
-    #[prost(bool, tag = "91")]
+    #[prost(bool, tag = "10")]
     pub follows_removal: bool,
     /// Its zone; empty for none.
-    #[prost(string, tag = "100")]
+    #[prost(string, tag = "11")]
     pub zone: ::prost::alloc::string::String,
     /// Clusters from which its cluster was recovered.
-    #[prost(uint64, repeated, tag = "30")]
+    #[prost(uint64, repeated, tag = "12")]
     pub recovered_from: ::prost::alloc::vec::Vec<u64>,
     /// Version of the formats of its build. Nodes with different ones refuse each other.
-    #[prost(uint32, tag = "9")]
+    #[prost(uint32, tag = "13")]
     pub format_version: u32,
     /// Its listeners for Kafka's clients.
-    #[prost(message, repeated, tag = "101")]
+    #[prost(message, repeated, tag = "14")]
     pub kafka_endpoints: ::prost::alloc::vec::Vec<::quipu_protocol::v1::KafkaEndpoint>,
     /// The name that its configuration gives its cluster; empty for none. A new node ignores nodes with another one.
-    #[prost(string, tag = "102")]
+    #[prost(string, tag = "15")]
     pub cluster_name: ::prost::alloc::string::String,
 }
 /// One start of a data directory.
@@ -87,7 +87,7 @@ pub struct HelloReply {
     #[prost(message, optional, tag = "1")]
     pub from: ::core::option::Option<Introduction>,
     /// Set if the answering node refuses the caller's disk.
-    #[prost(message, optional, tag = "90")]
+    #[prost(message, optional, tag = "2")]
     pub refusal: ::core::option::Option<Refusal>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -170,13 +170,13 @@ pub mod refusal {
         /// The caller was removed from the cluster.
         Removed = 8,
         /// The node is running with another data directory.
-        DiskInUse = 90,
+        DiskInUse = 9,
         /// The caller's new disk would replace one on which a log depends. An operator has to confirm its loss.
-        LossNotConfirmed = 9,
+        LossNotConfirmed = 10,
         /// The caller was removed, and has emptied its disk. An operator has to resume it.
-        NotResumed = 10,
+        NotResumed = 11,
         /// The answering node has no cluster yet. It may be a stranger that has taken over the address.
-        NoCluster = 11,
+        NoCluster = 12,
     }
     impl Reason {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -814,7 +814,7 @@ pub struct Piece {
     #[prost(bool, tag = "6")]
     pub is_unreliable: bool,
     /// Number of the last commit that the sender's journal holds on stable storage.
-    #[prost(uint64, tag = "90")]
+    #[prost(uint64, tag = "7")]
     pub journal_commit: u64,
 }
 /// Reading of a wall clock. A reading that answers another one gives its receiver the
@@ -858,44 +858,41 @@ pub struct Request {
     pub from: u64,
     #[prost(uint64, tag = "3")]
     pub to: u64,
-    /// Reserved for the recovery of a lost majority. Always 0; other values are rejected.
-    #[prost(uint64, tag = "4")]
-    pub recovery_generation: u64,
     /// Version of the catalog that the sender has applied. A receiver that does not know the
     /// group waits for that version before it rejects the request.
-    #[prost(uint64, tag = "5")]
+    #[prost(uint64, tag = "4")]
     pub catalog_version: u64,
-    #[prost(oneof = "request::Kind", tags = "10, 11, 12, 13, 14, 15, 16, 17, 18")]
+    #[prost(oneof = "request::Kind", tags = "5, 6, 7, 8, 9, 10, 11, 12, 13")]
     pub kind: ::core::option::Option<request::Kind>,
 }
 /// Nested message and enum types in `Request`.
 pub mod request {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Kind {
-        #[prost(message, tag = "10")]
+        #[prost(message, tag = "5")]
         Append(super::Append),
-        #[prost(message, tag = "11")]
+        #[prost(message, tag = "6")]
         Vote(super::Vote),
-        #[prost(message, tag = "12")]
+        #[prost(message, tag = "7")]
         PreVote(super::Vote),
-        #[prost(message, tag = "13")]
+        #[prost(message, tag = "8")]
         Snapshot(super::Snapshot),
-        #[prost(message, tag = "14")]
+        #[prost(message, tag = "9")]
         TransferLeader(super::TransferLeader),
-        #[prost(message, tag = "15")]
+        #[prost(message, tag = "10")]
         Sleep(super::Sleep),
-        #[prost(message, tag = "16")]
+        #[prost(message, tag = "11")]
         Wake(super::Wake),
         /// For the node itself: `group`, `from` and `to` are 0.
-        #[prost(message, tag = "17")]
+        #[prost(message, tag = "12")]
         NodeHeartbeat(super::NodeHeartbeat),
-        #[prost(message, tag = "18")]
+        #[prost(message, tag = "13")]
         CheckCandidate(super::CheckCandidate),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Reply {
-    #[prost(oneof = "reply::Kind", tags = "1, 10, 11, 12, 13, 14, 15, 17, 18")]
+    #[prost(oneof = "reply::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
     pub kind: ::core::option::Option<reply::Kind>,
 }
 /// Nested message and enum types in `Reply`.
@@ -904,22 +901,22 @@ pub mod reply {
     pub enum Kind {
         #[prost(message, tag = "1")]
         Refusal(super::Refusal),
-        #[prost(message, tag = "10")]
+        #[prost(message, tag = "2")]
         Appended(super::Appended),
-        #[prost(message, tag = "11")]
+        #[prost(message, tag = "3")]
         Vote(super::VoteReply),
-        #[prost(message, tag = "12")]
+        #[prost(message, tag = "4")]
         PreVote(super::VoteReply),
-        #[prost(message, tag = "13")]
+        #[prost(message, tag = "5")]
         Snapshot(super::SnapshotReply),
-        #[prost(message, tag = "14")]
+        #[prost(message, tag = "6")]
         TransferLeader(super::TransferLeaderReply),
         /// Answer to Sleep, Wake and CheckCandidate: false if the replica declines.
-        #[prost(bool, tag = "15")]
+        #[prost(bool, tag = "7")]
         Agrees(bool),
-        #[prost(message, tag = "17")]
+        #[prost(message, tag = "8")]
         NodeHeartbeat(super::NodeHeartbeatReply),
-        #[prost(message, tag = "18")]
+        #[prost(message, tag = "9")]
         VotePending(super::VotePending),
     }
 }
@@ -961,10 +958,10 @@ pub struct Append {
     #[prost(uint64, tag = "5")]
     pub pipeline: u64,
     /// Set in heartbeats. The receiver computes its staleness from it.
-    #[prost(message, optional, tag = "50")]
+    #[prost(message, optional, tag = "6")]
     pub heartbeat: ::core::option::Option<Heartbeat>,
     /// Set in heartbeats to a node whose disk is nearly full.
-    #[prost(message, optional, tag = "60")]
+    #[prost(message, optional, tag = "7")]
     pub retained: ::core::option::Option<Retained>,
 }
 /// State of the leader, from which a follower computes the maximum age of its own copy.
@@ -1069,21 +1066,21 @@ pub struct Entry {
 pub struct Appended {
     /// Set in answers to heartbeats: a mark of the receiver for this moment, which the next
     /// heartbeat repeats.
-    #[prost(uint64, tag = "50")]
+    #[prost(uint64, tag = "4")]
     pub stamp: u64,
     /// Set in answers to heartbeats while the receiver's disk is nearly full.
-    #[prost(message, optional, tag = "51")]
+    #[prost(message, optional, tag = "5")]
     pub low_space: ::core::option::Option<::quipu_protocol::v1::LowSpace>,
     /// True while clients append to logs of the receiver's node.
-    #[prost(bool, tag = "52")]
+    #[prost(bool, tag = "6")]
     pub is_busy: bool,
     /// True if no reader waits on the receiver: it may learn of commits with the next entry or heartbeat.
-    #[prost(bool, tag = "53")]
+    #[prost(bool, tag = "7")]
     pub is_unread: bool,
     /// The receiver's Introduction.boot.
-    #[prost(uint64, tag = "90")]
+    #[prost(uint64, tag = "8")]
     pub boot: u64,
-    #[prost(oneof = "appended::Outcome", tags = "1, 3, 4")]
+    #[prost(oneof = "appended::Outcome", tags = "1, 2, 3")]
     pub outcome: ::core::option::Option<appended::Outcome>,
 }
 /// Nested message and enum types in `Appended`.
@@ -1094,10 +1091,10 @@ pub mod appended {
         #[prost(bool, tag = "1")]
         Done(bool),
         /// `previous` is not in the receiver's log.
-        #[prost(message, tag = "3")]
+        #[prost(message, tag = "2")]
         Conflict(super::Conflict),
         /// The receiver has seen a higher ballot.
-        #[prost(message, tag = "4")]
+        #[prost(message, tag = "3")]
         Higher(super::Ballot),
     }
 }
@@ -1235,7 +1232,7 @@ pub struct LocatedReplica {
     #[prost(bool, tag = "9")]
     pub is_unreliable_voter: bool,
     /// True if it is current enough to serve Kafka's consumers in its zone.
-    #[prost(bool, tag = "27")]
+    #[prost(bool, tag = "10")]
     pub is_current: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -47,55 +47,58 @@ pub struct LogCommand {
     /// The proposing leader's wall clock, ms since 1970.
     #[prost(int64, tag = "1")]
     pub stamp: i64,
-    /// Trace that the entry belongs to, and the span that proposed it, for spans of the
-    /// replicas. Empty if the entry is not traced. Has no effect on the log.
-    #[prost(bytes = "bytes", tag = "20")]
-    pub trace: ::prost::bytes::Bytes,
     /// Version of the rules by which the command is applied. Any other version than
     /// its own stops a replica.
-    #[prost(uint32, tag = "21")]
+    #[prost(uint32, tag = "2")]
     pub rules: u32,
+    /// Trace that the entry belongs to, and the span that proposed it, for spans of the
+    /// replicas. Empty if the entry is not traced. Has no effect on the log.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub trace: ::prost::bytes::Bytes,
     /// First producer id that the catalog cannot have issued yet; 0 if unknown.
-    #[prost(int64, tag = "22")]
+    #[prost(int64, tag = "4")]
     pub unissued_producer: i64,
     /// Time for which the stamp's clock has run without a jump, ms. Log time
     /// advances by at most this much.
-    #[prost(uint64, tag = "100")]
+    #[prost(uint64, tag = "5")]
     pub steady_ms: u64,
     /// Producer ids below this one have been issued, according to the
     /// leader's copy of the catalog; 0 if unknown.
-    #[prost(int64, tag = "101")]
+    #[prost(int64, tag = "6")]
     pub next_producer: i64,
     /// If set, the command is refused unless this is the log's writer epoch. Batches have
     /// their own conditions instead.
-    #[prost(uint64, optional, tag = "23")]
+    #[prost(uint64, optional, tag = "7")]
     pub writer_epoch: ::core::option::Option<u64>,
-    #[prost(oneof = "log_command::Command", tags = "2, 3, 4, 5, 6, 52, 53, 54, 60, 61")]
+    #[prost(
+        oneof = "log_command::Command",
+        tags = "8, 9, 10, 11, 12, 13, 14, 15, 16, 17"
+    )]
     pub command: ::core::option::Option<log_command::Command>,
 }
 /// Nested message and enum types in `LogCommand`.
 pub mod log_command {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Command {
-        #[prost(message, tag = "2")]
+        #[prost(message, tag = "8")]
         Append(super::AppendBatches),
-        #[prost(message, tag = "3")]
+        #[prost(message, tag = "9")]
         Trim(super::Trim),
-        #[prost(message, tag = "4")]
+        #[prost(message, tag = "10")]
         AcquireWriter(super::AcquireWriter),
-        #[prost(message, tag = "5")]
+        #[prost(message, tag = "11")]
         Resolve(super::Resolve),
-        #[prost(message, tag = "6")]
+        #[prost(message, tag = "12")]
         ReleaseWriter(super::ReleaseWriter),
-        #[prost(message, tag = "52")]
+        #[prost(message, tag = "13")]
         ReleaseHold(super::ReleaseHold),
-        #[prost(message, tag = "53")]
+        #[prost(message, tag = "14")]
         Checkpoint(super::CheckpointCommand),
-        #[prost(message, tag = "54")]
+        #[prost(message, tag = "15")]
         Archive(super::ArchiveCommand),
-        #[prost(message, tag = "60")]
+        #[prost(message, tag = "16")]
         Recover(super::RecoverLog),
-        #[prost(message, tag = "61")]
+        #[prost(message, tag = "17")]
         Import(super::ImportLog),
     }
 }
@@ -122,7 +125,7 @@ pub struct LogEnd {
 /// Part of a LogCommand, to decode only its trace.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TracedCommand {
-    #[prost(bytes = "bytes", tag = "20")]
+    #[prost(bytes = "bytes", tag = "3")]
     pub trace: ::prost::bytes::Bytes,
 }
 /// Moves the log's start forward, to min(`to`, end). The start never moves back.
@@ -131,16 +134,16 @@ pub struct Trim {
     #[prost(uint64, tag = "1")]
     pub to: u64,
     /// Treatment of holds whose records would be deleted.
-    #[prost(enumeration = "OnHolds", tag = "50")]
+    #[prost(enumeration = "OnHolds", tag = "2")]
     pub on_holds: i32,
     /// Holds of offsets before this one keep too many bytes, and do not stop the trim.
-    #[prost(uint64, tag = "51")]
+    #[prost(uint64, tag = "3")]
     pub past_before: u64,
     /// Users that do not exist any more. Their holds do not stop the trim.
-    #[prost(string, repeated, tag = "52")]
+    #[prost(string, repeated, tag = "4")]
     pub deleted_users: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// See quipu.v1.TrimRequest.
-    #[prost(message, optional, tag = "53")]
+    #[prost(message, optional, tag = "5")]
     pub deletable: ::core::option::Option<::quipu_protocol::v1::CheckpointIds>,
 }
 /// Ends the hold of a cursor. Changes nothing if it has none.
@@ -254,10 +257,10 @@ pub struct AppendBatches {
     pub conditions: ::prost::alloc::vec::Vec<AppendConditions>,
     /// Commands to cursors, in order. They are applied before the batches. An
     /// entry may consist of such commands only.
-    #[prost(message, repeated, tag = "40")]
+    #[prost(message, repeated, tag = "3")]
     pub commands: ::prost::alloc::vec::Vec<CursorCommand>,
     /// Cursors expire after this time without a commit, in log time, ms; 0 for never.
-    #[prost(uint64, tag = "41")]
+    #[prost(uint64, tag = "4")]
     pub cursor_expiry_ms: u64,
 }
 /// A command to one of a log's cursors.
@@ -340,23 +343,23 @@ pub struct AppendConditions {
     #[prost(uint64, optional, tag = "3")]
     pub expected_end: ::core::option::Option<u64>,
     /// Commits of cursors, applied together with the batch: all or nothing.
-    #[prost(message, repeated, tag = "40")]
+    #[prost(message, repeated, tag = "4")]
     pub cursors: ::prost::alloc::vec::Vec<CarriedCommit>,
     /// Set for a batch of Kafka's clients. An unknown producer may then begin at any sequence if its id
     /// is below this one, or may have been forgotten.
-    #[prost(int64, optional, tag = "4")]
+    #[prost(int64, optional, tag = "5")]
     pub resumes_below: ::core::option::Option<i64>,
     /// Set for a transactional batch, and for a marker.
-    #[prost(message, optional, tag = "5")]
+    #[prost(message, optional, tag = "6")]
     pub transaction: ::core::option::Option<::quipu_protocol::v1::TransactionKey>,
     /// User whose shares of the log's limits the batch uses. Empty without access control, and if it needs none.
-    #[prost(string, tag = "6")]
+    #[prost(string, tag = "7")]
     pub user: ::prost::alloc::string::String,
     /// Log time until which a search has shown that the batch of a forgotten producer was not stored.
-    #[prost(int64, optional, tag = "7")]
+    #[prost(int64, optional, tag = "8")]
     pub absent_at: ::core::option::Option<i64>,
     /// Newest timestamp that the batch's producer has set, if an earlier append time has replaced it.
-    #[prost(int64, optional, tag = "11")]
+    #[prost(int64, optional, tag = "9")]
     pub replaced_timestamp: ::core::option::Option<i64>,
 }
 /// A commit that an append carries.
@@ -414,11 +417,11 @@ pub struct CatalogCommand {
     #[prost(int64, tag = "1")]
     pub stamp: i64,
     /// See LogCommand.
-    #[prost(uint32, tag = "21")]
+    #[prost(uint32, tag = "2")]
     pub rules: u32,
     #[prost(
         oneof = "catalog_command::Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 100, 101, 102, 103, 118, 20, 70, 80, 81, 82, 83, 84, 85"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26"
     )]
     pub command: ::core::option::Option<catalog_command::Command>,
 }
@@ -426,54 +429,54 @@ pub struct CatalogCommand {
 pub mod catalog_command {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Command {
-        #[prost(message, tag = "2")]
-        BootstrapCluster(super::BootstrapCluster),
         #[prost(message, tag = "3")]
-        RegisterNode(super::RegisterNode),
+        BootstrapCluster(super::BootstrapCluster),
         #[prost(message, tag = "4")]
-        CreateLog(super::CreateLog),
+        RegisterNode(super::RegisterNode),
         #[prost(message, tag = "5")]
-        AllocateProducers(super::AllocateProducers),
+        CreateLog(super::CreateLog),
         #[prost(message, tag = "6")]
-        AlterLog(super::AlterLog),
+        AllocateProducers(super::AllocateProducers),
         #[prost(message, tag = "7")]
-        DeleteLog(super::DeleteLog),
+        AlterLog(super::AlterLog),
         #[prost(message, tag = "8")]
-        ChangeNode(super::ChangeNode),
+        DeleteLog(super::DeleteLog),
         #[prost(message, tag = "9")]
-        FinishDrain(super::FinishDrain),
+        ChangeNode(super::ChangeNode),
         #[prost(message, tag = "10")]
-        BeginMove(super::BeginMove),
+        FinishDrain(super::FinishDrain),
         #[prost(message, tag = "11")]
-        CancelMove(super::MoveRevision),
+        BeginMove(super::BeginMove),
         #[prost(message, tag = "12")]
+        CancelMove(super::MoveRevision),
+        #[prost(message, tag = "13")]
         FinishMove(super::MoveRevision),
-        #[prost(message, tag = "100")]
+        #[prost(message, tag = "14")]
         ChangePolicy(::quipu_protocol::v1::PlacementPolicy),
-        #[prost(message, tag = "101")]
+        #[prost(message, tag = "15")]
         PreferLeader(super::PreferLeader),
-        #[prost(message, tag = "102")]
+        #[prost(message, tag = "16")]
         SetDead(super::SetDead),
         /// Begins or ends the balancing.
-        #[prost(bool, tag = "103")]
+        #[prost(bool, tag = "17")]
         SetBalancing(bool),
-        #[prost(message, tag = "118")]
+        #[prost(message, tag = "18")]
         Reassign(super::Reassign),
-        #[prost(message, tag = "20")]
+        #[prost(message, tag = "19")]
         ReplaceReplica(super::ReplaceReplica),
-        #[prost(message, tag = "70")]
+        #[prost(message, tag = "20")]
         CreateCoordinators(super::CreateCoordinators),
-        #[prost(message, tag = "80")]
+        #[prost(message, tag = "21")]
         ChangeAccess(super::ChangeAccess),
-        #[prost(message, tag = "81")]
+        #[prost(message, tag = "22")]
         ChangeTopic(super::ChangeTopic),
-        #[prost(message, tag = "82")]
+        #[prost(message, tag = "23")]
         ImportCluster(super::ImportCluster),
-        #[prost(message, tag = "83")]
+        #[prost(message, tag = "24")]
         ReportBackup(::quipu_protocol::v1::BackupReport),
-        #[prost(message, tag = "84")]
+        #[prost(message, tag = "25")]
         SetOwner(super::SetOwner),
-        #[prost(message, tag = "85")]
+        #[prost(message, tag = "26")]
         SetStore(super::SetStore),
     }
 }
@@ -678,12 +681,12 @@ pub struct RegisterNode {
     pub zone: ::prost::alloc::string::String,
     /// The operator has confirmed that the node's former data directory is gone. Used by the
     /// leader that proposes the command; does not change its effect.
-    #[prost(bool, tag = "90")]
+    #[prost(bool, tag = "7")]
     pub replaces_disk: bool,
-    #[prost(message, repeated, tag = "7")]
+    #[prost(message, repeated, tag = "8")]
     pub kafka_endpoints: ::prost::alloc::vec::Vec<::quipu_protocol::v1::KafkaEndpoint>,
     /// See quipu.peer.v1.Introduction.
-    #[prost(bool, tag = "8")]
+    #[prost(bool, tag = "9")]
     pub follows_removal: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -763,37 +766,37 @@ pub struct Catalog {
     #[prost(message, optional, tag = "9")]
     pub access: ::core::option::Option<AccessRules>,
     /// Clusters from which this one was recovered, oldest first.
-    #[prost(message, repeated, tag = "30")]
-    pub origins: ::prost::alloc::vec::Vec<Origin>,
     #[prost(message, repeated, tag = "10")]
+    pub origins: ::prost::alloc::vec::Vec<Origin>,
+    #[prost(message, repeated, tag = "11")]
     pub removed: ::prost::alloc::vec::Vec<RemovedNode>,
-    #[prost(message, optional, tag = "11")]
+    #[prost(message, optional, tag = "12")]
     pub policy: ::core::option::Option<::quipu_protocol::v1::PlacementPolicy>,
-    #[prost(bool, tag = "12")]
+    #[prost(bool, tag = "13")]
     pub is_balancing: bool,
     /// Logs whose nodes or leader an operator has chosen.
-    #[prost(uint64, repeated, tag = "13")]
+    #[prost(uint64, repeated, tag = "14")]
     pub hand_placed: ::prost::alloc::vec::Vec<u64>,
-    #[prost(message, repeated, tag = "45")]
+    #[prost(message, repeated, tag = "15")]
     pub reassignments: ::prost::alloc::vec::Vec<Reassignment>,
-    #[prost(message, repeated, tag = "14")]
+    #[prost(message, repeated, tag = "16")]
     pub topics: ::prost::alloc::vec::Vec<Topic>,
     /// The last deleted topics, oldest first.
-    #[prost(message, repeated, tag = "15")]
+    #[prost(message, repeated, tag = "17")]
     pub deleted_topics: ::prost::alloc::vec::Vec<DeletedTopic>,
     /// See ChangeTopicDefaults.
-    #[prost(message, repeated, tag = "16")]
+    #[prost(message, repeated, tag = "18")]
     pub topic_defaults: ::prost::alloc::vec::Vec<::quipu_protocol::v1::TopicProperty>,
     /// See ImportCluster.
-    #[prost(uint64, tag = "17")]
+    #[prost(uint64, tag = "19")]
     pub numbered_after: u64,
-    #[prost(message, repeated, tag = "18")]
+    #[prost(message, repeated, tag = "20")]
     pub backups: ::prost::alloc::vec::Vec<::quipu_protocol::v1::BackupReport>,
     /// Id of the object store; 0 before the first upload.
-    #[prost(fixed64, tag = "19")]
+    #[prost(fixed64, tag = "21")]
     pub store: u64,
     /// Lowest leader epoch of a new log.
-    #[prost(int32, tag = "48")]
+    #[prost(int32, tag = "22")]
     pub min_leader_epoch: i32,
 }
 /// A cluster from which another one was recovered.
@@ -811,7 +814,7 @@ pub struct Origin {
     #[prost(message, repeated, tag = "4")]
     pub logs: ::prost::alloc::vec::Vec<SurvivedLog>,
     /// Leader epoch that the recovery has given to all logs.
-    #[prost(int32, tag = "22")]
+    #[prost(int32, tag = "5")]
     pub leader_epoch: i32,
 }
 /// See quipu.v1.LogOrigin.
@@ -848,13 +851,13 @@ pub struct Log {
     #[prost(bool, tag = "8")]
     pub has_default_replicas: bool,
     /// Content of the group.
-    #[prost(enumeration = "LogKind", tag = "70")]
+    #[prost(enumeration = "LogKind", tag = "9")]
     pub kind: i32,
     /// See CreateLog.
-    #[prost(string, tag = "80")]
+    #[prost(string, tag = "10")]
     pub owner: ::prost::alloc::string::String,
     /// Leader epoch with which it was created.
-    #[prost(int32, tag = "98")]
+    #[prost(int32, tag = "11")]
     pub first_leader_epoch: i32,
 }
 /// State of a log without its offset map: the first part of a snapshot.
@@ -883,60 +886,60 @@ pub struct LogState {
     pub last_pin: u64,
     /// Largest producer id whose state was dropped. An unknown producer with an id up to
     /// this one may have appended before.
-    #[prost(int64, tag = "16")]
+    #[prost(int64, tag = "9")]
     pub forgotten_producer: i64,
     /// The accounts that have had a producer forgotten before its expiry, in their order.
-    #[prost(message, repeated, tag = "19")]
+    #[prost(message, repeated, tag = "10")]
     pub crowded_out: ::prost::alloc::vec::Vec<CrowdedOut>,
     /// The accounts with batches from the future whose producers are not kept until then, in their order.
-    #[prost(message, repeated, tag = "20")]
+    #[prost(message, repeated, tag = "11")]
     pub ahead: ::prost::alloc::vec::Vec<AheadBatches>,
     /// Bytes of all batches that have got offsets so far.
-    #[prost(uint64, tag = "17")]
+    #[prost(uint64, tag = "12")]
     pub bytes: u64,
     /// Approximate times of the records.
-    #[prost(message, optional, tag = "18")]
+    #[prost(message, optional, tag = "13")]
     pub times: ::core::option::Option<TimeIndex>,
     /// Sorted by name.
-    #[prost(message, repeated, tag = "40")]
+    #[prost(message, repeated, tag = "14")]
     pub cursors: ::prost::alloc::vec::Vec<Cursor>,
     /// Bytes of all cursor commands applied so far.
-    #[prost(uint64, tag = "41")]
+    #[prost(uint64, tag = "15")]
     pub cursor_bytes: u64,
     /// Number of the last hold.
-    #[prost(uint64, tag = "54")]
+    #[prost(uint64, tag = "16")]
     pub last_hold: u64,
     /// See RecoverLog; 0 before the first one.
-    #[prost(uint64, tag = "60")]
+    #[prost(uint64, tag = "17")]
     pub numbered_after: u64,
     /// Stamp with which the next entry's stamp is compared, ms.
-    #[prost(int64, tag = "100")]
+    #[prost(int64, tag = "18")]
     pub last_stamp: i64,
     /// Largest next_producer of any entry: ids below it have been issued.
-    #[prost(int64, tag = "101")]
+    #[prost(int64, tag = "19")]
     pub next_producer: i64,
     /// Id of the restore that has filled the log; 0 for none.
-    #[prost(uint64, tag = "61")]
+    #[prost(uint64, tag = "20")]
     pub restored_by: u64,
     /// See quipu.v1.ExportLogResponse. This checksum is that of all batches before `end`.
-    #[prost(fixed64, tag = "62")]
+    #[prost(fixed64, tag = "21")]
     pub checksum: u64,
-    #[prost(int64, tag = "63")]
+    #[prost(int64, tag = "22")]
     pub appended_at: i64,
-    #[prost(int64, tag = "64")]
+    #[prost(int64, tag = "23")]
     pub trimmed_at: i64,
-    #[prost(int64, tag = "65")]
+    #[prost(int64, tag = "24")]
     pub restored_at: i64,
-    #[prost(message, optional, tag = "70")]
+    #[prost(message, optional, tag = "25")]
     pub transactions: ::core::option::Option<Participant>,
     /// Offset of the last marker of an abort; 0 for none.
-    #[prost(uint64, tag = "71")]
+    #[prost(uint64, tag = "26")]
     pub last_abort: u64,
     /// True once a batch with an append time was appended.
-    #[prost(bool, tag = "75")]
+    #[prost(bool, tag = "27")]
     pub has_append_times: bool,
     /// End of the records that came from a backup; 0 if the log was not restored.
-    #[prost(uint64, tag = "119")]
+    #[prost(uint64, tag = "28")]
     pub restored_end: u64,
 }
 /// A named position in a log's state.
@@ -1143,7 +1146,7 @@ pub struct OffsetRow {
     #[prost(int64, tag = "7")]
     pub newest: i64,
     /// Leader's clock - log time at that moment, ms.
-    #[prost(sint64, tag = "100")]
+    #[prost(sint64, tag = "8")]
     pub clock_ahead: i64,
 }
 /// Cluster, node and disk to which a data directory belongs.
@@ -1176,22 +1179,22 @@ pub struct Identity {
     #[prost(uint64, tag = "9")]
     pub journal_commit: u64,
     /// The last starts, this one included, oldest first.
-    #[prost(message, repeated, tag = "90")]
+    #[prost(message, repeated, tag = "10")]
     pub starts: ::prost::alloc::vec::Vec<DiskStart>,
     /// Clusters from which this node's cluster was recovered, oldest first.
-    #[prost(uint64, repeated, tag = "30")]
+    #[prost(uint64, repeated, tag = "11")]
     pub recovered_from: ::prost::alloc::vec::Vec<u64>,
     /// Cluster that the journal's files name, if a recovery has changed cluster_id; else 0.
-    #[prost(uint64, tag = "31")]
+    #[prost(uint64, tag = "12")]
     pub journal_cluster_id: u64,
     /// True from the first write of a recovery until its last one. No node starts meanwhile.
-    #[prost(bool, tag = "32")]
+    #[prost(bool, tag = "13")]
     pub is_recovering: bool,
     /// True from a start of the node until its shutdown. A start that finds it set follows a crash.
-    #[prost(bool, tag = "33")]
+    #[prost(bool, tag = "14")]
     pub is_running: bool,
     /// Time of the last start after a crash, ms since 1970; 0 if the node has shut down since.
-    #[prost(int64, tag = "34")]
+    #[prost(int64, tag = "15")]
     pub restarted_after_crash_at: i64,
 }
 /// A node and its address, `host:port`.
@@ -1222,17 +1225,17 @@ pub struct CoordinatorCommand {
     #[prost(int64, tag = "1")]
     pub stamp: i64,
     /// See LogCommand.
-    #[prost(uint32, tag = "21")]
+    #[prost(uint32, tag = "2")]
     pub rules: u32,
     /// See LogCommand.
-    #[prost(uint64, tag = "100")]
+    #[prost(uint64, tag = "3")]
     pub steady_ms: u64,
     /// Later generations, members and sessions get higher numbers. See ImportCluster.
-    #[prost(uint64, tag = "22")]
+    #[prost(uint64, tag = "4")]
     pub numbered_after: u64,
     #[prost(
         oneof = "coordinator_command::Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14"
+        tags = "5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17"
     )]
     pub command: ::core::option::Option<coordinator_command::Command>,
 }
@@ -1240,32 +1243,32 @@ pub struct CoordinatorCommand {
 pub mod coordinator_command {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Command {
-        #[prost(message, tag = "2")]
-        Join(super::JoinReaders),
-        #[prost(message, tag = "3")]
-        DropMembers(super::DropMembers),
-        #[prost(message, tag = "4")]
-        ReturnLogs(super::ReturnLogs),
         #[prost(message, tag = "5")]
-        TakeLogs(super::TakeLogs),
+        Join(super::JoinReaders),
         #[prost(message, tag = "6")]
-        MatchLogs(super::MatchLogs),
+        DropMembers(super::DropMembers),
         #[prost(message, tag = "7")]
-        OpenSession(super::OpenWriterSession),
+        ReturnLogs(super::ReturnLogs),
         #[prost(message, tag = "8")]
-        EndSessions(super::EndWriterSessions),
+        TakeLogs(super::TakeLogs),
         #[prost(message, tag = "9")]
-        ReportFence(super::ReportFence),
+        MatchLogs(super::MatchLogs),
         #[prost(message, tag = "10")]
-        DeleteGroups(super::DeleteGroups),
+        OpenSession(super::OpenWriterSession),
         #[prost(message, tag = "11")]
-        ConsumerGroup(super::ConsumerGroupCommand),
+        EndSessions(super::EndWriterSessions),
         #[prost(message, tag = "12")]
-        SweepConsumerGroups(super::SweepConsumerGroups),
+        ReportFence(super::ReportFence),
         #[prost(message, tag = "13")]
+        DeleteGroups(super::DeleteGroups),
+        #[prost(message, tag = "14")]
+        ConsumerGroup(super::ConsumerGroupCommand),
+        #[prost(message, tag = "15")]
+        SweepConsumerGroups(super::SweepConsumerGroups),
+        #[prost(message, tag = "16")]
         Transaction(super::TransactionCommand),
         /// Ends a transaction with pending offsets.
-        #[prost(message, tag = "14")]
+        #[prost(message, tag = "17")]
         Marker(super::MarkerCommand),
     }
 }
@@ -1443,19 +1446,19 @@ pub struct GroupCoordinator {
     #[prost(message, repeated, tag = "6")]
     pub sessions: ::prost::alloc::vec::Vec<WriterSession>,
     /// See LogState.
-    #[prost(int64, tag = "100")]
+    #[prost(int64, tag = "7")]
     pub last_stamp: i64,
-    #[prost(message, repeated, tag = "7")]
-    pub consumer_groups: ::prost::alloc::vec::Vec<ConsumerGroup>,
     #[prost(message, repeated, tag = "8")]
+    pub consumer_groups: ::prost::alloc::vec::Vec<ConsumerGroup>,
+    #[prost(message, repeated, tag = "9")]
     pub transactional_ids: ::prost::alloc::vec::Vec<TransactionRow>,
-    #[prost(uint64, tag = "9")]
+    #[prost(uint64, tag = "10")]
     pub last_transaction: u64,
     /// Number of transactions that it has committed.
     #[prost(uint64, tag = "11")]
     pub commits: u64,
     /// The transactions with pending offsets in its consumer groups.
-    #[prost(message, optional, tag = "10")]
+    #[prost(message, optional, tag = "12")]
     pub offset_transactions: ::core::option::Option<Participant>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1523,13 +1526,13 @@ pub struct ChangeAccess {
     #[prost(string, tag = "2")]
     pub user: ::prost::alloc::string::String,
     /// The user that makes the change, and the key of its certificate if it has logged in with one.
-    #[prost(string, tag = "20")]
+    #[prost(string, tag = "16")]
     pub actor: ::prost::alloc::string::String,
-    #[prost(bytes = "bytes", tag = "21")]
+    #[prost(bytes = "bytes", tag = "17")]
     pub actor_key_id: ::prost::bytes::Bytes,
     #[prost(
         oneof = "change_access::Change",
-        tags = "3, 4, 5, 6, 36, 7, 8, 33, 9, 10, 11, 12, 30"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15"
     )]
     pub change: ::core::option::Option<change_access::Change>,
 }
@@ -1594,25 +1597,25 @@ pub mod change_access {
         RotateSecret(Rotate),
         #[prost(message, tag = "6")]
         SetQuotas(::quipu_protocol::v1::Quotas),
-        #[prost(message, tag = "36")]
-        AlterQuotas(AlterQuotas),
         #[prost(message, tag = "7")]
-        Grant(Permissions),
+        AlterQuotas(AlterQuotas),
         #[prost(message, tag = "8")]
+        Grant(Permissions),
+        #[prost(message, tag = "9")]
         Revoke(Permissions),
         /// A grant that also creates its user, as an ACL of Kafka does.
-        #[prost(message, tag = "33")]
-        GrantToPrincipal(Permissions),
-        #[prost(bytes, tag = "9")]
-        RevokeKey(::prost::bytes::Bytes),
         #[prost(message, tag = "10")]
+        GrantToPrincipal(Permissions),
+        #[prost(bytes, tag = "11")]
+        RevokeKey(::prost::bytes::Bytes),
+        #[prost(message, tag = "12")]
         CreateToken(CreateToken),
-        #[prost(message, tag = "11")]
+        #[prost(message, tag = "13")]
         RedeemToken(RedeemToken),
         /// Id of a join token.
-        #[prost(string, tag = "12")]
+        #[prost(string, tag = "14")]
         RevokeToken(::prost::alloc::string::String),
-        #[prost(message, tag = "30")]
+        #[prost(message, tag = "15")]
         ChangeCredentials(::quipu_protocol::v1::CredentialsChange),
     }
 }
@@ -1629,10 +1632,10 @@ pub struct AccessRules {
     #[prost(message, repeated, tag = "4")]
     pub applied: ::prost::alloc::vec::Vec<access_rules::Applied>,
     /// Quotas of all users that have not set their own.
-    #[prost(message, optional, tag = "19")]
+    #[prost(message, optional, tag = "5")]
     pub default_quotas: ::core::option::Option<::quipu_protocol::v1::Quotas>,
     /// The permissions that hold for all users.
-    #[prost(message, repeated, tag = "16")]
+    #[prost(message, repeated, tag = "6")]
     pub everyone: ::prost::alloc::vec::Vec<::quipu_protocol::v1::Permission>,
 }
 /// Nested message and enum types in `AccessRules`.
@@ -1658,7 +1661,7 @@ pub mod access_rules {
         #[prost(message, repeated, tag = "9")]
         pub delegated: ::prost::alloc::vec::Vec<Delegated>,
         /// True if the user exists only because an ACL has named it.
-        #[prost(bool, tag = "21")]
+        #[prost(bool, tag = "10")]
         pub is_implied: bool,
     }
     /// A permission that a user without `administer` on `*` has granted.
@@ -1706,15 +1709,15 @@ pub mod access_rules {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeTopic {
     /// Id of the topic to alter or to delete. For a creation, a random number that its repeats share.
-    #[prost(uint64, tag = "4")]
+    #[prost(uint64, tag = "5")]
     pub id: u64,
     /// Nodes that answer the proposer.
-    #[prost(uint64, repeated, tag = "5")]
+    #[prost(uint64, repeated, tag = "6")]
     pub reachable: ::prost::alloc::vec::Vec<u64>,
     /// User against whose quota new partitions count; empty for none.
-    #[prost(string, tag = "6")]
+    #[prost(string, tag = "7")]
     pub owner: ::prost::alloc::string::String,
-    #[prost(oneof = "change_topic::Change", tags = "1, 2, 3, 7")]
+    #[prost(oneof = "change_topic::Change", tags = "1, 2, 3, 4")]
     pub change: ::core::option::Option<change_topic::Change>,
 }
 /// Nested message and enum types in `ChangeTopic`.
@@ -1728,7 +1731,7 @@ pub mod change_topic {
         /// Name of the topic.
         #[prost(string, tag = "3")]
         Delete(::prost::alloc::string::String),
-        #[prost(message, tag = "7")]
+        #[prost(message, tag = "4")]
         Defaults(super::ChangeTopicDefaults),
     }
 }
@@ -1838,12 +1841,12 @@ pub mod consumer_group_command {
     #[derive(Clone, PartialEq, ::prost::Message)]
     pub struct Commit {
         /// Set if the offsets are pending until its marker.
-        #[prost(message, optional, tag = "3")]
+        #[prost(message, optional, tag = "1")]
         pub transaction: ::core::option::Option<::quipu_protocol::v1::TransactionKey>,
-        #[prost(message, repeated, tag = "1")]
+        #[prost(message, repeated, tag = "2")]
         pub offsets: ::prost::alloc::vec::Vec<super::CommittedOffset>,
         /// Time to keep the offsets of the group once it has neither members nor commits.
-        #[prost(uint64, tag = "2")]
+        #[prost(uint64, tag = "3")]
         pub retention_ms: u64,
     }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1981,7 +1984,7 @@ pub struct CommittedOffset {
     #[prost(int64, tag = "5")]
     pub committed_at: i64,
     /// Leader epoch of the record before the offset, if the client has sent one.
-    #[prost(int32, optional, tag = "23")]
+    #[prost(int32, optional, tag = "6")]
     pub leader_epoch: ::core::option::Option<i32>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2351,20 +2354,20 @@ pub struct TransactionRow {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TransactionCommand {
     /// Time of the proposal, in ms since 1970 by the leader's clock.
-    #[prost(int64, tag = "20")]
+    #[prost(int64, tag = "1")]
     pub proposed_at: i64,
-    #[prost(string, tag = "1")]
+    #[prost(string, tag = "2")]
     pub transactional_id: ::prost::alloc::string::String,
     /// The sender, as it names itself.
-    #[prost(message, optional, tag = "2")]
+    #[prost(message, optional, tag = "3")]
     pub producer: ::core::option::Option<::quipu_protocol::v1::TransactionalProducer>,
     /// An unused producer id, in case that the id is new or its epochs are used up; else 0.
-    #[prost(int64, tag = "3")]
+    #[prost(int64, tag = "4")]
     pub spare_producer: i64,
     /// Higher for newer connections to the leader. 0 except in version 1 of Kafka's protocol.
-    #[prost(uint64, tag = "4")]
+    #[prost(uint64, tag = "5")]
     pub connection: u64,
-    #[prost(oneof = "transaction_command::Action", tags = "5, 6, 7, 8, 9")]
+    #[prost(oneof = "transaction_command::Action", tags = "6, 7, 8, 9, 10")]
     pub action: ::core::option::Option<transaction_command::Action>,
 }
 /// Nested message and enum types in `TransactionCommand`.
@@ -2396,17 +2399,17 @@ pub mod transaction_command {
     }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Action {
-        #[prost(message, tag = "5")]
-        Init(Init),
         #[prost(message, tag = "6")]
-        Add(Add),
+        Init(Init),
         #[prost(message, tag = "7")]
+        Add(Add),
+        #[prost(message, tag = "8")]
         End(End),
         /// Aborts the transaction with this number, after its timeout or for an operator.
-        #[prost(uint64, tag = "8")]
+        #[prost(uint64, tag = "9")]
         Abort(u64),
         /// All participants of the transaction with this number have their markers.
-        #[prost(uint64, tag = "9")]
+        #[prost(uint64, tag = "10")]
         Complete(u64),
     }
 }

@@ -323,10 +323,7 @@ impl InboundStream {
         let refuse = |reason, why: String| Answered { request: id, kind: reply::Kind::Refusal(refusal(reason, why)) };
         let malformed = |why: String| refuse(refused::Reason::Malformed, why);
         let request = match Request::decode(body) {
-            Ok(request) if request.recovery_generation == 0 => request,
-            Ok(request) => {
-                return self.answer(malformed(format!("recovery generation {} is not 0", request.recovery_generation)));
-            }
+            Ok(request) => request,
             Err(error) => return self.answer(malformed(error.to_string())),
         };
         let to = Address::of(&request);

@@ -148,7 +148,6 @@ impl ReplicaLink {
             group: self.group.get(),
             from: self.from.get(),
             to: self.to.get(),
-            recovery_generation: 0,
             catalog_version: self.peers.registry().settled(),
             kind: Some(kind),
         };
