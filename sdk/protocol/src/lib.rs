@@ -19,8 +19,10 @@ pub mod errors;
 pub mod grpc;
 mod identifiers;
 pub mod kafka_settings;
+mod levels;
 mod log_config;
 mod log_pattern;
+pub mod lossless;
 mod names;
 mod node_address;
 mod offset;
@@ -41,6 +43,7 @@ pub use identifiers::{
     BootCount, CheckpointId, ClusterId, Generation, Incarnation, Index, LogId, MemberId, NodeId, ProducerEpoch,
     ProducerId, ReplicaId, Sequence, Term, Timestamp, WriterEpoch,
 };
+pub use levels::{ClusterLevel, SupportedLevels, UnsupportedLevel};
 pub use log_config::{
     BadSetting, CURSOR_EXPIRY_MS, CleanupPolicy, KEPT_CHECKPOINTS, LOG_SETTINGS, LogAlteration, LogConfig, LogSetting,
     LogUnit, MAX_KEPT_CHECKPOINTS, ParseSettingError, Writers,
