@@ -29,12 +29,11 @@ impl Command {
         Self { stored: stored.into(), start: start(length) }
     }
 
-    /// Wraps the command `body`, which is a slice of the encoded entry `stored`.
-    pub(crate) fn of_stored(stored: Bytes, body: Bytes) -> Self {
+    /// Wraps the command `body`, which is the only field of the encoded entry `stored`.
+    pub(crate) fn of_stored(stored: Bytes, body: &Bytes) -> Self {
         let start = start(body.len());
-        // An entry of this length has no other field. Fields that another version wrote beside the
-        // command are dropped.
-        if stored.len() == start + body.len() { Self { stored, start } } else { body.into() }
+        assert_eq!(stored.len(), start + body.len(), "an entry has more than its command");
+        Self { stored, start }
     }
 
     /// Bytes that the state machine applies.
@@ -87,18 +86,8 @@ mod tests {
             assert_eq!(command.length(), body.len());
             assert_eq!(command, Command::from(body.clone()));
             let stored = Bytes::from(entry.encode_to_vec());
-            assert_eq!(command, Command::of_stored(stored.clone(), body));
+            assert_eq!(command, Command::of_stored(stored.clone(), &body));
             assert_eq!(command.into_stored(), stored);
         }
-    }
-
-    #[test]
-    fn command_drops_the_other_fields_of_its_stored_entry() {
-        let body = Bytes::from_static(b"command");
-        let entry = stored::Entry { payload: Some(stored::entry::Payload::Command(body.clone())) };
-        let strange = Bytes::from([&[0xA0, 0x06, 0x01], &entry.encode_to_vec()[..]].concat());
-        let read = stored::Entry::decode(strange.clone()).unwrap();
-        assert_eq!(read, entry, "a field that this version does not know");
-        assert_eq!(Command::of_stored(strange, body.clone()), Command::from(body));
     }
 }

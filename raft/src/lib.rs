@@ -39,7 +39,7 @@ pub use group::{
     StartError, StopReason,
 };
 pub use log_store::LogStore;
-pub use machine::{CompactionPoint, LoadError, Machine, MachineError, MachineStore, Raft, Row};
+pub use machine::{CompactionPoint, Leveled, LoadError, Machine, MachineError, MachineStore, NodeLevel, Raft, Row};
 pub use peers::{Outage, Reliability};
 pub use rate_limiter::RateLimiter;
 pub use types::{

@@ -6,12 +6,15 @@ use quipu_protocol::environment::Environment;
 use quipu_protocol::v1::cluster_client::ClusterClient;
 use quipu_protocol::v1::operator_client::OperatorClient;
 use quipu_protocol::{
-    ClusterId, CursorName, LogId, LogName, LogPattern, NodeId, OffsetRange, ReaderGroupName, Timestamp, v1,
+    ClusterId, ClusterLevel, CursorName, LogId, LogName, LogPattern, NodeId, OffsetRange, ReaderGroupName, Timestamp,
+    v1,
 };
 
 use crate::cluster::{CallError, Cluster, Silence, Target};
+use crate::errors::UpgradeError;
 use crate::reader::read_error;
 use crate::requests::{Offsets, decode, offset_at, offsets, status, status_of_majority};
+use crate::upgrades::{self, FinalizedUpgrade};
 use crate::wire::FromMessage;
 use crate::{
     AlterLogError, AlteredLog, Barrier, ClientConfig, ClusterStatus, ConfigError, Consistency, CreateLogError,
@@ -178,6 +181,24 @@ impl Client {
             cluster if answer.existed => Founding::Existed(ClusterId::new(cluster)),
             cluster => Founding::Created(ClusterId::new(cluster)),
         })
+    }
+
+    /// Returns the level of the cluster, as one node knows it. Unlike [`status`](Self::status), it asks no other node.
+    pub async fn cluster_level(&self) -> Result<ClusterLevel, RequestError> {
+        upgrades::level(&self.cluster).await
+    }
+
+    /// Raises the cluster to `level`, which ends an upgrade. No node can return to a build without that level
+    /// afterwards. It is refused unless every node answers and supports the level. May be repeated.
+    ///
+    /// ```no_run
+    /// # async fn example(client: &quipu_sdk::Client) -> Result<(), quipu_sdk::BoxError> {
+    /// client.finalize_upgrade(quipu_sdk::ClusterLevel::LATEST).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn finalize_upgrade(&self, level: ClusterLevel) -> Result<FinalizedUpgrade, UpgradeError> {
+        upgrades::finalize(&self.cluster, level).await
     }
 
     /// Returns the log filter of `node`, after changing it if `filter` is given: a level (`debug`)

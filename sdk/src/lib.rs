@@ -91,6 +91,7 @@ mod topics;
 mod transaction_ref;
 mod transactions;
 mod trims;
+mod upgrades;
 mod wire;
 mod writers;
 
@@ -111,7 +112,7 @@ pub use errors::{
     AccessError, AlterLogError, AppendError, CheckpointError, ClientError, ClusterMismatch, CreateLogError,
     CursorError, DeleteLogError, Denial, Divergence, FailedAttempt, GroupError, LogError, Lost, PlacementError,
     PositionError, ProposeError, ReadError, ReplicaError, RequestError, ResyncError, SendError, StateDivergence,
-    TopicError, TransactionError, TrimError, WriterError,
+    TopicError, TransactionError, TrimError, UpgradeError, WriterError,
 };
 pub use groups::{
     Committed, GroupConfig, GroupDescription, GroupMember, GroupReader, GroupRecords, GroupSummary, LogAssignment,
@@ -160,6 +161,7 @@ pub use transactions::{
     Transaction, TransactionDescription, TransactionHolder, TransactionState, TransactionalProducer,
 };
 pub use trims::Trimmed;
+pub use upgrades::FinalizedUpgrade;
 pub use writers::{AcquireWriter, AcquiredWriter, WriterDescription};
 
 #[doc(no_inline)]
@@ -176,9 +178,10 @@ pub use quipu_protocol::trace::{TraceContext, TraceContextError};
 pub use quipu_protocol::transport::AddressError;
 pub use quipu_protocol::units;
 pub use quipu_protocol::{
-    BadSetting, ByteCount, Checkpoint, CheckpointId, CleanupPolicy, ClusterId, ConsumerGroupId, CursorName,
-    CursorRefusal, Digest, DigestError, DiskHold, DiskUsage, Generation, KEPT_CHECKPOINTS, LogId, LogName, LogPattern,
-    LogUnit, MemberId, NameError, NodeId, Offset, OffsetRange, ParseSettingError, Position, ProducerEpoch, ProducerId,
-    ReaderGroupName, ReplicaId, ReservedName, Resolution, RetentionDelay, Sequence, SessionName, Term, TimeSpan,
-    Timestamp, TopicName, TransactionalId, UserName, WriterEpoch, Writers,
+    BadSetting, ByteCount, Checkpoint, CheckpointId, CleanupPolicy, ClusterId, ClusterLevel, ConsumerGroupId,
+    CursorName, CursorRefusal, Digest, DigestError, DiskHold, DiskUsage, Generation, KEPT_CHECKPOINTS, LogId, LogName,
+    LogPattern, LogUnit, MemberId, NameError, NodeId, Offset, OffsetRange, ParseSettingError, Position, ProducerEpoch,
+    ProducerId, ReaderGroupName, ReplicaId, ReservedName, Resolution, RetentionDelay, Sequence, SessionName,
+    SupportedLevels, Term, TimeSpan, Timestamp, TopicName, TransactionalId, UnsupportedLevel, UserName, WriterEpoch,
+    Writers,
 };

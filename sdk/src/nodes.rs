@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use quipu_protocol::access::KeyId;
-use quipu_protocol::{ByteCount, ClusterId, DiskUsage, NodeId, Timestamp};
+use quipu_protocol::{ByteCount, ClusterId, ClusterLevel, DiskUsage, NodeId, SupportedLevels, Timestamp};
 
 use crate::{ArchiveStatus, Move};
 
@@ -14,6 +14,8 @@ use crate::{ArchiveStatus, Move};
 pub struct ClusterStatus {
     /// Its id.
     pub cluster: ClusterId,
+    /// Its level. Nodes write only what it allows, until an upgrade is [finalized](crate::Client::finalize_upgrade).
+    pub level: ClusterLevel,
     /// If `quipu recover` has created this cluster: the cluster that it was recovered from, and the time of the
     /// recovery.
     pub recovered: Option<(ClusterId, Timestamp)>,
@@ -87,8 +89,14 @@ pub struct NodeStatus {
     /// The node's replicas that could not take over if another node failed: they do not vote yet, have failed, or have
     /// not caught up since they started. Lost logs do not count.
     pub absent_replicas: GroupProblems,
-    /// Version of its software. Empty if it is down.
+    /// Version of its software. If it is down, that of its last start.
     pub version: String,
+    /// The levels that this software supports.
+    pub supported_levels: SupportedLevels,
+    /// Level of its data directory, which follows that of the cluster; `None` if it is down.
+    pub level: Option<ClusterLevel>,
+    /// Time of its first start with the highest of its `supported_levels`; `None` if that is the first level.
+    pub upgraded_at: Option<Timestamp>,
     /// Counters of its journal; `None` if it is down.
     pub journal: Option<JournalCounters>,
     /// CPU time that its process has used since it started.

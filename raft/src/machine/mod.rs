@@ -25,6 +25,7 @@
 //! - A replica purges only entries that a snapshot in its own journal covers. The snapshot of a log ends before the
 //!   entry with the first retained record. State in RocksDB is used only if it is at least as new.
 
+mod level;
 mod saved;
 mod store;
 mod time;
@@ -41,6 +42,9 @@ use quipu_storage::{Kv, KvError, Space};
 
 use crate::types::TypeConfig;
 
+#[doc(hidden)]
+pub use level::marked_command;
+pub use level::{GroupLevel, Leveled, NodeLevel, encode_command};
 pub use saved::{keys, read_saved, remove, row_key};
 pub use store::Shared;
 pub use store::{MachineStore, SnapshotBuilder};
@@ -49,20 +53,6 @@ pub use time::GroupTime;
 /// A handle to a running replica. Every call into it has to run inside
 /// [`scope`](crate::runtime::scope).
 pub type Raft = openraft::Raft<TypeConfig, MachineStore>;
-
-/// Version of the rules by which all machines apply commands. Every command names it.
-pub const RULES: u32 = 0;
-
-/// Fails if a command names other rules than [`RULES`]. That stops the replica.
-pub fn check_rules(what: &'static str, rules: u32) -> Result<(), MachineError> {
-    match rules {
-        RULES => Ok(()),
-        _ => Err(MachineError::new(
-            what,
-            format!("it uses rules {rules}, and this build only {RULES}: run one build on all nodes"),
-        )),
-    }
-}
 
 /// The state of a group, as a function of its committed commands.
 ///
@@ -86,8 +76,8 @@ pub trait Machine: Sized + Send + Sync + 'static {
     /// Applies a committed command and returns the answer for its proposer.
     ///
     /// # Errors
-    /// An error stops the replica: a command that cannot be decoded was written by a newer
-    /// version, and skipping it would make replicas differ.
+    /// An error stops the replica: skipping a command that it cannot decode would make
+    /// replicas differ. See [`GroupLevel`].
     fn apply(&mut self, id: EntryId, command: &Bytes) -> Result<Self::Reply, MachineError>;
 
     /// Encodes the whole state except its [rows](Self::rows).

@@ -16,15 +16,12 @@ use bytes::Bytes;
 use openraft::StoredMembership as RaftStoredMembership;
 use prost::Message;
 use quipu_formats::stored;
-use quipu_protocol::{Index, LogId, ReplicaId, Term};
+use quipu_protocol::{Index, LogId, ReplicaId, Term, lossless};
 use quipu_storage::journal::{EntryId, ReplicaKey};
 use quipu_storage::{Batch, Kv, KvError, Space};
 
 use super::{MachineError, Row};
 use crate::types::{self, StoredMembership, entry};
-
-/// Layout of the saved state and the rows that this version reads and writes.
-const VERSION: u32 = 1;
 
 /// Number of states that one scan returns.
 const STATES: usize = 64;
@@ -92,7 +89,6 @@ impl SavedState {
     pub(super) fn encode(&self) -> Vec<u8> {
         let id = |id: EntryId| stored::EntryId { term: id.term.get(), index: id.index.get() };
         stored::MachineState {
-            version: VERSION,
             applied: Some(id(self.applied)),
             membership: Some(entry::stored_membership(self.membership.membership())),
             membership_set_at: self.membership.log_id().as_ref().map(|set_at| id(types::entry_id(set_at))),
@@ -104,10 +100,7 @@ impl SavedState {
     /// Decodes a state that [`encode`](Self::encode) encoded.
     pub(super) fn decode(value: Bytes) -> Result<Self, MachineError> {
         let refuse = |reason: String| MachineError::new("the saved state of a replica", reason);
-        let state = stored::MachineState::decode(value).map_err(|error| refuse(error.to_string()))?;
-        if state.version != VERSION {
-            return Err(refuse(format!("its version is {}, this node supports version {VERSION}", state.version)));
-        }
+        let state: stored::MachineState = lossless::decode(value).map_err(|error| refuse(error.to_string()))?;
         let id = |id: stored::EntryId| EntryId { term: Term::new(id.term), index: Index::new(id.index) };
         let applied = state.applied.map(id).ok_or_else(|| refuse("it names no entry".to_owned()))?;
         let membership = state.membership.unwrap_or_default();

@@ -45,8 +45,7 @@ use parking_lot::{Mutex, RwLock};
 use quipu_formats::peer::refusal::Reason;
 use quipu_formats::peer::{Introduction, Refusal};
 use quipu_protocol::environment::Environment;
-use quipu_protocol::{BootCount, ClusterId, Incarnation, NodeId};
-use quipu_storage::identity::FORMAT_VERSION;
+use quipu_protocol::{BootCount, ClusterId, ClusterLevel, Incarnation, NodeId, SupportedLevels, UnsupportedLevel};
 use quipu_storage::journal::{Journal, LastCommit, PeerCommit, ReplicaKey};
 use tokio::sync::{Notify, SetOnce, watch};
 use tonic::transport::Channel;
@@ -294,7 +293,7 @@ impl Peers {
         self.clock.forget(node, !self.others().is_empty());
     }
 
-    /// Admits a node of this cluster that runs on its newest disk.
+    /// Admits a node of this cluster that runs on its newest disk, with a build that supports the cluster's level.
     pub fn admit(&self, from: &Introduction) -> Result<DiskReports, Refusal> {
         let is_member_with_this_name = || from.cluster_id != 0 && from.cluster_name == self.me.read().cluster_name;
         let Some(cluster) = self.cluster() else {
@@ -306,6 +305,9 @@ impl Peers {
         let now = self.environment.clock.monotonic();
         if from.cluster_id != cluster.get() && is_member_with_this_name() {
             self.foreign_caller.record(from, now);
+        }
+        if from.cluster_id == cluster.get() {
+            self.check_level(from)?;
         }
         let reports = self.disk_history.lock().admit(from, cluster, now)?;
         // The newest start of a node has its newest address.
@@ -327,13 +329,22 @@ impl Peers {
         self.foreign_caller.as_of(self.environment.clock.monotonic())
     }
 
-    /// Checks the disk of a node that claims to belong to this cluster. Introductions from
+    /// Checks the build and the disk of a node that claims to belong to this cluster. Introductions from
     /// other clusters prove nothing.
-    pub fn check_disk(&self, from: &Introduction) -> Result<(), Refusal> {
-        match self.cluster() {
-            Some(cluster) if cluster.get() == from.cluster_id => self.disk_history.lock().check(from),
-            _ => Ok(()),
+    pub fn check_member(&self, from: &Introduction) -> Result<(), Refusal> {
+        if self.cluster().is_none_or(|cluster| cluster.get() != from.cluster_id) {
+            return Ok(());
         }
+        self.check_level(from)?;
+        self.disk_history.lock().check(from)
+    }
+
+    /// Refuses a member whose build is too old for this node's level. A build that begins at a higher level passes,
+    /// because this node may not have learned of the last upgrade yet.
+    fn check_level(&self, from: &Introduction) -> Result<(), Refusal> {
+        let level = ClusterLevel::new(self.me.read().level);
+        let supported = SupportedLevels::from(from.supported_levels.unwrap_or_default());
+        if level <= supported.max { Ok(()) } else { Err(level_refusal(level, supported)) }
     }
 
     /// Refuses a disk of `node`, because a replica on it lacks entries that an earlier start of the disk
@@ -354,10 +365,10 @@ impl Peers {
         self.disk_history.lock().mark_reverted(node, lost.boot);
     }
 
-    /// Records the refusal of the peer `by`, if it says that this node's disk is an old copy or was removed. Only
-    /// the first such refusal is kept.
+    /// Records the refusal of the peer `by`, if it says that this node's disk is an old copy or was removed, or that
+    /// its build is too old. Only the first such refusal is kept.
     pub(crate) fn refuse_own_disk(&self, by: NodeId, refusal: &Refusal) {
-        if matches!(refusal.reason(), Reason::OlderDisk | Reason::Removed) {
+        if matches!(refusal.reason(), Reason::OlderDisk | Reason::Removed | Reason::UnsupportedLevel) {
             self.disk_refused.send_if_modified(|refused| {
                 if refused.is_some() {
                     return false;
@@ -472,14 +483,9 @@ impl Peers {
     }
 }
 
-/// Checks that a peer's build has the formats of this one. It would misread entries otherwise.
-pub fn check_format(from: &Introduction) -> Result<(), Refusal> {
-    if from.format_version == FORMAT_VERSION {
-        return Ok(());
-    }
-    let message = format!(
-        "node {} runs a build with format version {}, and its peer one with {FORMAT_VERSION}: run one build on all nodes",
-        from.node, from.format_version
-    );
-    Err(refusal(Reason::Malformed, message))
+/// The refusal of a node whose build has only the `supported` levels, by a cluster of another `level`. The node ends
+/// with this text.
+pub fn level_refusal(level: ClusterLevel, supported: SupportedLevels) -> Refusal {
+    let unsupported = UnsupportedLevel { level, release: level.first_release().to_owned(), supported };
+    refusal(Reason::UnsupportedLevel, format!("the cluster has {unsupported}"))
 }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use openraft::EntryPayload;
 use prost::Message;
 use quipu_formats::stored;
-use quipu_protocol::NodeId;
+use quipu_protocol::{NodeId, lossless};
 
 use crate::types::{self, Command, Entry, Member};
 
@@ -38,15 +38,15 @@ pub(crate) fn from_stored(entry: quipu_storage::journal::Entry) -> io::Result<En
         let index = entry.id.index;
         io::Error::new(io::ErrorKind::InvalidData, format!("entry {index} of term {term}: {reason}"))
     };
-    let decoded = stored::Entry::decode(entry.payload.clone()).map_err(|error| refuse(error.to_string()))?;
+    let decoded: stored::Entry = lossless::decode(entry.payload.clone()).map_err(|error| refuse(error.to_string()))?;
     let payload = match decoded.payload {
         Some(Payload::Blank(_)) => EntryPayload::Blank,
-        Some(Payload::Command(bytes)) => EntryPayload::Normal(Command::of_stored(entry.payload, bytes)),
+        Some(Payload::Command(bytes)) => EntryPayload::Normal(Command::of_stored(entry.payload, &bytes)),
         Some(Payload::Membership(membership)) => {
             let membership = membership_of(&membership).map_err(|error| refuse(error.to_string()))?;
             EntryPayload::Membership(membership)
         }
-        None => return Err(refuse("its kind is unknown to this version: upgrade this node".to_owned())),
+        None => return Err(refuse("it has no payload".to_owned())),
     };
     Ok(Entry { log_id: types::log_id(entry.id), payload })
 }
@@ -107,6 +107,15 @@ mod tests {
         let kept = stored.payload.as_ptr_range();
         let returned = command_of(stored.clone()).unwrap().unwrap();
         assert!(kept.contains(&returned.as_ptr()), "the command was copied");
+    }
+
+    #[test]
+    fn unknown_field_beside_a_command_is_refused() {
+        let id = types::entry_id(&RaftLogId::new_term_index(1, 1));
+        let mut payload = Command::from(Bytes::from_static(b"command")).into_stored().to_vec();
+        prost::encoding::uint64::encode(100, &1, &mut payload);
+        let error = from_stored(quipu_storage::journal::Entry { id, payload: payload.into() }).unwrap_err();
+        assert!(error.to_string().contains("a field that this build does not know"), "{error}");
     }
 
     #[test]

@@ -12,6 +12,8 @@
 
 use std::fmt;
 
+use crate::v1;
+
 /// For each level from 1 on, the first release that supports it.
 const FIRST_RELEASES: [&str; 1] = ["0.1.0"];
 
@@ -103,6 +105,18 @@ impl SupportedLevels {
 impl Default for SupportedLevels {
     fn default() -> Self {
         Self::RELEASED
+    }
+}
+
+impl From<v1::SupportedLevels> for SupportedLevels {
+    fn from(levels: v1::SupportedLevels) -> Self {
+        Self::new(levels.min, levels.max)
+    }
+}
+
+impl From<SupportedLevels> for v1::SupportedLevels {
+    fn from(levels: SupportedLevels) -> Self {
+        Self { min: levels.min.get(), max: levels.max.get() }
     }
 }
 

@@ -48,16 +48,19 @@ mod tests {
 
     const UNKNOWN_NUMBER: u32 = 999;
 
+    fn config() -> LogConfig {
+        LogConfig { replicas: Some(3), ..LogConfig::default() }
+    }
+
     #[test]
     fn known_fields_are_decoded() {
-        let request =
-            v1::CreateLogRequest { name: "orders".to_owned(), config: Some(LogConfig::default().replicas(3)) };
+        let request = v1::CreateLogRequest { name: "orders".to_owned(), config: Some(config()) };
         assert_eq!(decode(request.encode_to_vec().into()), Ok(request));
     }
 
     #[test]
     fn unknown_field_of_an_inner_message_is_refused() {
-        let mut config = LogConfig::default().replicas(3).encode_to_vec();
+        let mut config = config().encode_to_vec();
         uint64::encode(UNKNOWN_NUMBER, &1, &mut config);
         let mut request = v1::CreateLogRequest { name: "orders".to_owned(), config: None }.encode_to_vec();
         bytes::encode(2, &config, &mut request);

@@ -182,15 +182,8 @@ mod tests {
         let messages = files.file.iter().flat_map(|file| &file.message_type);
         let documented = messages.filter(|message| message.name() == "ReadResponse").flat_map(|message| &message.field);
         let documented: Vec<(i32, &str)> = documented.map(|field| (field.number(), field.name())).collect();
-        let here = [
-            (1, "batches"),
-            (2, "start"),
-            (3, "end"),
-            (4, "next"),
-            (5, "log_id"),
-            (6, "staleness"),
-            (7, "compaction"),
-        ];
+        let here =
+            [(1, "batches"), (2, "start"), (3, "end"), (4, "next"), (5, "log_id"), (6, "staleness"), (7, "compaction")];
         assert_eq!(documented, here);
     }
 }

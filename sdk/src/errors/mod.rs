@@ -17,6 +17,7 @@ mod replica;
 mod request;
 mod topics;
 mod transactions;
+mod upgrades;
 
 pub use access::AccessError;
 pub use append::{AppendError, SendError};
@@ -31,6 +32,7 @@ pub use replica::{Lost, ProposeError, ReplicaError, StateDivergence};
 pub use request::{ClusterMismatch, Denial, FailedAttempt, RequestError};
 pub use topics::TopicError;
 pub use transactions::TransactionError;
+pub use upgrades::UpgradeError;
 
 use crate::ConfigError;
 

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use quipu_protocol::v1::node_status::State as WireNodeState;
 use quipu_protocol::v1::replica_description::{Role, State as WireReplicaState};
-use quipu_protocol::{ClusterId, LogId, NodeId, Offset, OffsetRange, ReplicaId, RetentionDelay, Term, Timestamp, v1};
+use quipu_protocol::{
+    ClusterId, ClusterLevel, LogId, NodeId, Offset, OffsetRange, ReplicaId, RetentionDelay, Term, Timestamp, v1,
+};
 
 use crate::wire::{FromMessage, MalformedResponse, TryFromMessage, node};
 use crate::{
@@ -106,6 +108,7 @@ impl FromMessage<v1::StatusResponse> for ClusterStatus {
         nodes.sort_by_key(|node| node.id);
         Self {
             cluster: ClusterId::new(answer.cluster_id),
+            level: ClusterLevel::new(answer.level),
             recovered: (answer.recovered_from != 0)
                 .then(|| (ClusterId::new(answer.recovered_from), Timestamp::new(answer.recovered_at))),
             nodes,
@@ -148,6 +151,9 @@ impl FromMessage<v1::NodeStatus> for NodeStatus {
             state,
             absent_replicas: FromMessage::of(node.absent_replicas.unwrap_or_default()),
             version: node.version,
+            supported_levels: node.supported_levels.unwrap_or_default().into(),
+            level: (node.level != 0).then_some(ClusterLevel::new(node.level)),
+            upgraded_at: (node.upgraded_at != 0).then_some(Timestamp::new(node.upgraded_at)),
             journal: FromMessage::of(node.journal),
             cpu: Duration::from_micros(node.cpu_micros),
             services: FromMessage::of(node.services),

@@ -13,7 +13,13 @@ pub mod tls;
 use std::path::Path;
 use std::sync::Arc;
 
+use quipu_protocol::SupportedLevels;
 use quipu_protocol::environment::Environment;
+
+/// With the value 1, the program plays the next release, by a level that exists only in tests. No release can open the
+/// data of a cluster that has been raised to that level.
+#[doc(hidden)]
+pub const TEST_LEVEL_VARIABLE: &str = "QUIPU_UNSAFE_TEST_LEVEL";
 
 /// Returns the operating system's clocks, randomness, tasks and network.
 ///
@@ -27,7 +33,14 @@ pub fn environment() -> Environment {
         tls: None,
         spans: None,
         states: Arc::default(),
+        levels: supported_levels(),
     }
+}
+
+/// Returns the levels of this build.
+pub fn supported_levels() -> SupportedLevels {
+    let plays_next_release = std::env::var_os(TEST_LEVEL_VARIABLE).is_some_and(|value| value == "1");
+    if plays_next_release { SupportedLevels::WITH_TEST_LEVEL } else { SupportedLevels::RELEASED }
 }
 
 /// Same as [`environment`], with TLS. `certificates` is a directory with the files that the module

@@ -7,7 +7,7 @@ use std::io;
 use quipu_sdk::{
     AccessError, AlterLogError, AppendError, CheckpointError, ConfigError, CreateLogError, CursorError, DeleteLogError,
     GroupError, LogError, NameError, PlacementError, ProposeError, ReadError, ReplicaError, RequestError, ResyncError,
-    SendError, TopicError, TrimError, WriterError,
+    SendError, TopicError, TrimError, UpgradeError, WriterError,
 };
 
 /// Exit codes of failures. Scripts rely on them.
@@ -169,7 +169,8 @@ macro_rules! from_errors {
 from_errors!(RequestError, LogError, ReadError, ResyncError, quipu_backup::BackupError; |error| Self::from_read(error, error.is_retryable()));
 from_errors!(
     AccessError, CreateLogError, AlterLogError, DeleteLogError, CheckpointError, WriterError, GroupError,
-    CursorError, SendError, AppendError, ReplicaError, ProposeError, PlacementError, TopicError;
+    CursorError, SendError, AppendError, ReplicaError, ProposeError, PlacementError, TopicError,
+    UpgradeError;
     |error| Self::from_change(error, error.is_retryable(), error.has_no_side_effects())
 );
 

@@ -16,6 +16,7 @@ mod settings;
 mod since;
 pub mod status;
 pub mod transaction;
+pub mod upgrade;
 mod utc;
 
 pub use self::settings::keeps_less;

@@ -3,6 +3,7 @@
 use std::error::Error;
 
 use quipu_objects::StoreError;
+use quipu_protocol::{ClusterLevel, UnsupportedLevel};
 use quipu_sdk::{
     AlterLogError, CheckpointError, CreateLogError, GroupError, LogError, LogPattern, NameError, PlacementError,
     ReadError, RequestError, TopicError,
@@ -31,6 +32,24 @@ pub enum BackupError {
         found: u8,
         /// The format of this version.
         expected: u8,
+    },
+    /// This program is too old for the cluster or for the backup, and would leave out what it does not know.
+    #[error("{what} has {unsupported}")]
+    UnsupportedLevel {
+        /// The cluster or the backup.
+        what: &'static str,
+        /// Its level, and those of this program.
+        unsupported: UnsupportedLevel,
+    },
+    /// The backup has a higher level than the cluster. Nothing was changed.
+    #[error(
+        "the backup has level {backup}, and the cluster only {cluster}: upgrade it, and run `quipu upgrade finalize`"
+    )]
+    ClusterTooOld {
+        /// Level of the backup.
+        backup: ClusterLevel,
+        /// Level of the cluster.
+        cluster: ClusterLevel,
     },
     /// A log or a topic has the name of one that is to be restored. Nothing was changed.
     #[error("{0} exists, and a restore never overwrites a log: restore with a prefix, or delete it")]

@@ -62,6 +62,11 @@ pub(crate) struct Manifest {
     /// Ids of the logs, ascending, in which the backup may lack the offsets of groups that its user could not see.
     #[prost(uint64, repeated, tag = "11")]
     pub(crate) logs_with_hidden_groups: Vec<u64>,
+    /// Level of the cluster at the end of the run, and the first release that supports it.
+    #[prost(uint32, tag = "12")]
+    pub(crate) level: u32,
+    #[prost(string, tag = "13")]
+    pub(crate) release: String,
 }
 
 /// A topic. All its partitions are among the logs.

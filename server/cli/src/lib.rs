@@ -63,6 +63,7 @@ mod top;
 mod topic;
 mod transaction;
 mod transfer_bar;
+mod upgrade;
 mod user;
 mod writer;
 
@@ -113,6 +114,8 @@ enum Command {
     #[command(subcommand)]
     Node(node::NodeCommand),
     Rebalance(rebalance::RebalanceArguments),
+    #[command(subcommand)]
+    Upgrade(upgrade::UpgradeCommand),
     Status(status::StatusArguments),
     Top(top::TopArguments),
     Doctor(doctor::DoctorArguments),
@@ -166,6 +169,7 @@ impl ClientCommand {
             Command::Topic(command) => command.run(&client()?).await,
             Command::Init(arguments) => init::run(&arguments, &client()?, environment).await,
             Command::Node(command) => command.run(&client()?, environment).await,
+            Command::Upgrade(command) => command.run(&client()?).await,
             Command::Rebalance(arguments) => rebalance::run(&arguments, &client()?, environment).await,
             Command::Append(arguments) => append::run(arguments, connection.timeout(), &client()?).await,
             Command::Read(arguments) => read::run(arguments, &client()?, environment).await,

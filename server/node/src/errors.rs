@@ -146,6 +146,12 @@ pub enum Fatal {
         /// Its address.
         address: String,
     },
+    /// The node's build does not fit the cluster's level, or has met something that it does not know.
+    #[error("{reason}")]
+    OtherRelease {
+        /// What the build lacks, and the release that has it.
+        reason: String,
+    },
     /// This node's replica of the catalog stopped.
     #[error("the catalog's replica stopped: {reason}")]
     Catalog {
@@ -182,7 +188,7 @@ pub enum ChangeLogError {
     Catalog(#[from] CatalogError),
 }
 
-/// A request about nodes or moves has failed.
+/// A request about nodes, moves or the cluster's level has failed.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum PlacementError {
     /// The request was refused, and nothing was changed. Names the reason.

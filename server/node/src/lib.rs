@@ -9,6 +9,7 @@
 //! | `bootstrap` | the way into a cluster |
 //! | `reconcile_queue` | groups that the reconciler has to check |
 //! | `catalog_client` | the local copy of the catalog, and calls to its leader |
+//! | `upgrades` | the finalization of an upgrade, and the level of the data directory |
 //! | `table` | the state of each local replica |
 //! | `chunks` | the chunks of checkpoints and archives: their files, replication and repair |
 //! | `checkpoints` | uploads and reads of checkpoints |
@@ -54,6 +55,7 @@ mod reports;
 mod table;
 mod tiers;
 mod transactions;
+mod upgrades;
 
 pub use archives::{ArchiveError, Archives, GrowthCredit, ImportedRecords};
 pub use checkpoints::{CheckpointError, Checkpoints};
@@ -78,3 +80,4 @@ pub use replicas::{LogReader, ReadFrom, WaitEnd, WakeLane};
 pub use reports::{CursorLag, MAX_INSPECTED, ObservedLog, Quorum, QuorumProgress, QuorumReplica, Reports};
 pub use tiers::Tiers;
 pub use transactions::{Enlistment, TransactionLoad, Transactions};
+pub use upgrades::Upgrades;

@@ -1,9 +1,15 @@
-//! Differences between this build and an installed one.
+//! The version of this build, and its differences from an installed one.
+
+use quipu_protocol::{ClusterLevel, SupportedLevels};
+use quipu_sdk::system::supported_levels;
 
 /// Suffix of the version that a node reports to its cluster if its build is not optimized.
 pub const QUICK_SUFFIX: &str = "+unoptimized";
 
 const NUMBER: &str = env!("CARGO_PKG_VERSION");
+
+/// The commit from which the program was built; empty if that is unknown. Uncommitted changes are not noticed.
+const COMMIT: &str = env!("BUILD_COMMIT");
 
 /// Returns a warning if this build is not optimized, so that nobody mistakes its speed for Quipu's real speed.
 pub fn speed_warning() -> Option<&'static str> {
@@ -11,23 +17,28 @@ pub fn speed_warning() -> Option<&'static str> {
     (!is_optimized()).then_some(warning)
 }
 
-/// Returns the version, with everything that an installed build has and this one lacks.
+/// Returns the version with its commit, its levels, and everything that an installed build has and this one lacks.
 pub fn version() -> String {
-    let mut lacks = Vec::new();
+    let commit = if COMMIT.is_empty() { "unknown commit".to_owned() } else { format!("commit {COMMIT}") };
+    let levels = supported_levels().to_string();
+    let mut facts = vec![commit.as_str(), levels.as_str()];
     if !is_optimized() {
-        lacks.push("not optimized");
+        facts.push("not optimized");
     }
     if quipu_rocksdb::OPEN.is_none() {
-        lacks.push("without RocksDB");
+        facts.push("without RocksDB");
     }
     if !cfg!(feature = "cloud") {
-        lacks.push("without cloud stores");
+        facts.push("without cloud stores");
     }
-    if lacks.is_empty() { NUMBER.to_owned() } else { format!("{NUMBER} ({})", lacks.join(", ")) }
+    format!("{NUMBER} ({})", facts.join(", "))
 }
 
 /// Returns the version that a node reports to its cluster, such as `0.1.0+unoptimized`.
 pub fn version_of_node() -> String {
+    if supported_levels() == SupportedLevels::WITH_TEST_LEVEL {
+        return ClusterLevel::TEST.first_release().to_owned();
+    }
     if is_optimized() { NUMBER.to_owned() } else { format!("{NUMBER}{QUICK_SUFFIX}") }
 }
 

@@ -21,7 +21,7 @@ use super::settings::SETTINGS;
 use super::{ConfigError, Setting};
 
 /// Variables that the command line reads. They are not settings of a node, and are not reported as unknown.
-const OTHERS: [&str; 18] = [
+const OTHERS: [&str; 19] = [
     "QUIPU_BACKUP_KEY_FILE",
     "QUIPU_BACKUP_STORE",
     "QUIPU_BOOTSTRAP",
@@ -39,6 +39,7 @@ const OTHERS: [&str; 18] = [
     "QUIPU_SECRET",
     "QUIPU_SECRET_FILE",
     "QUIPU_THREADS",
+    "QUIPU_UNSAFE_TEST_LEVEL",
     "QUIPU_USER",
 ];
 

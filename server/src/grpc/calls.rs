@@ -69,6 +69,7 @@ calls! {
         describe_log(v1::DescribeLogRequest) -> v1::DescribeLogResponse;
         status(v1::StatusRequest) -> v1::StatusResponse;
         allocate_producer(v1::AllocateProducerRequest) -> v1::AllocateProducerResponse;
+        finalize_upgrade(v1::FinalizeUpgradeRequest) -> v1::FinalizeUpgradeResponse;
     }
 }
 

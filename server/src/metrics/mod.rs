@@ -17,8 +17,8 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, text as openmetrics};
 use prometheus_client::registry::Registry;
 use quipu_node::{Absences, ChunkCounters, CursorLag, FailedReplica, ObservedLog};
-use quipu_protocol::LogId;
 use quipu_protocol::v1::session::Phase;
+use quipu_protocol::{ClusterLevel, LogId};
 use quipu_raft::{Gauge, Outage, PauseCounters, Role, Skew};
 use quipu_state::HoldUsage;
 use quipu_storage::journal::Counters;
@@ -32,6 +32,9 @@ use quipu_protocol::v1::{Session, SessionReport};
 #[derive(Debug)]
 pub struct MetricsSnapshot {
     version: String,
+    /// The level at which the node writes, and the highest one of its build.
+    level: ClusterLevel,
+    max_level: ClusterLevel,
     ready: bool,
     failed: bool,
     cpu_seconds: Option<f64>,
@@ -105,6 +108,8 @@ impl MetricsSnapshot {
         let holds = node.reports().held_records(&logs[..logs.len().min(shown)]);
         Self {
             version: shared.version.clone(),
+            level: node.upgrades().node_level(),
+            max_level: node.upgrades().supported_levels().max,
             ready: health.is_ready(),
             failed: node.failed().now_or_never().is_some(),
             cpu_seconds: cpu_micros.map(|micros| micros as f64 / 1e6),
@@ -203,6 +208,16 @@ impl MetricsSnapshot {
     fn write_node(&self, page: &mut Page<'_>) -> fmt::Result {
         let version = [("version", self.version.as_str())];
         page.gauges("quipu_build_info", "Software version; always 1", [(version, 1)])?;
+        page.gauge(
+            "quipu_cluster_level",
+            "Level of the cluster, as this node has stored it",
+            u64::from(self.level.get()),
+        )?;
+        page.gauge(
+            "quipu_node_max_level",
+            "Highest level that the node's build supports",
+            u64::from(self.max_level.get()),
+        )?;
         page.gauge(
             "quipu_ready",
             "1 while the node takes part in its cluster, and no replica is absent",

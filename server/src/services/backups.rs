@@ -12,6 +12,7 @@ use quipu_protocol::{LogId, LogPattern, Offset, Timestamp, UserName, v1};
 use super::directory::Directory;
 use super::log::Log;
 use super::permit::{LogRef, Permit};
+use super::upgrades::decode_saved_state;
 use super::{consumer_groups, error_mapping};
 use crate::security::Need;
 
@@ -88,8 +89,7 @@ pub(super) async fn import_cluster(
     request: v1::ImportClusterRequest,
 ) -> Result<v1::ImportClusterResponse, v1::Error> {
     super::check_length("state", request.state.len(), 0..=MAX_CLUSTER_BYTES)?;
-    let state =
-        stored::ImportCluster::decode(request.state).map_err(|error| v1::Error::invalid_argument("state", error))?;
+    let state: stored::ImportCluster = decode_saved_state(permit, request.state)?;
     let created_at = Timestamp::new(request.created_at);
     permit.node().import_cluster(state, created_at).await.map_err(error_mapping::of_create_log)?;
     Ok(v1::ImportClusterResponse {})
@@ -200,6 +200,7 @@ pub(super) async fn import_log(
     super::check_length("state", request.encoded_len(), 0..=MAX_STATE_BYTES)?;
     let Restoring { log, restored_by, numbered_after } = Restoring::open(permit, request.log_id).await?;
     let v1::ImportLogRequest { state, cursor_logs, omitted_cursors, owner, .. } = request;
+    decode_saved_state::<stored::LogState>(permit, state.clone())?;
     if let Some(owner) = super::parse_optional::<UserName>("owner", &owner)? {
         permit.node().set_owner(log.id(), &owner).await.map_err(error_mapping::of_catalog)?;
     }

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use quipu_protocol::{
-    ClusterId, LogConfig, LogId, LogName, LogPattern, NodeAddress, Offset, TopicName, UserName, WriterEpoch, v1,
+    ClusterId, ClusterLevel, LogConfig, LogId, LogName, LogPattern, NodeAddress, Offset, TopicName, UserName,
+    WriterEpoch, v1,
 };
 use quipu_raft::Trimmed;
 use quipu_state::{Hold, HoldPolicy, TrimError};
@@ -160,6 +161,7 @@ pub(super) async fn status(permit: &Permit, request: v1::StatusRequest) -> Resul
         let nodes = permit.node().addresses().into_iter().map(node).collect();
         return Ok(v1::StatusResponse {
             cluster_id: permit.node().cluster().map_or(0, ClusterId::get),
+            level: permit.node().upgrades().cluster_level().map_or(0, ClusterLevel::get),
             nodes,
             ..Default::default()
         });

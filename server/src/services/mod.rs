@@ -52,6 +52,7 @@ mod topic_defaults;
 mod topics;
 mod traced_append;
 mod transactions;
+mod upgrades;
 pub(crate) mod windows;
 mod writer_sessions;
 mod writers;

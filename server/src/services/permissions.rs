@@ -335,6 +335,9 @@ permissions! {
     placement::rebalance(v1::RebalanceRequest) -> v1::PlacementChanged = |_| Rule::from(Need::Manage)
             .urgent("all nodes".to_owned());
 
+    upgrades::finalize_upgrade(v1::FinalizeUpgradeRequest) -> v1::FinalizeUpgradeResponse =
+        |request| Rule::from(Need::Manage).audited(format!("level {}", request.level));
+
     // Lists only the logs that the caller may monitor.
     inspection::inspect_logs(v1::InspectLogsRequest) -> v1::InspectLogsResponse = |_| any_log(&[Monitor])
             .costs(Cost::Answer);

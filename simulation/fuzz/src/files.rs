@@ -6,8 +6,8 @@
 
 use quipu_fakes::SeededRandom;
 use quipu_formats::stored;
-use quipu_protocol::{ClusterId, NodeId};
-use quipu_storage::identity::{self, FORMAT_VERSION, IDENTITY_FILE};
+use quipu_protocol::{ClusterId, NodeId, SupportedLevels};
+use quipu_storage::identity::{self, IDENTITY_FILE};
 use quipu_storage::journal::fuzzing;
 use quipu_storage::{Access, AlignedBuffer, Disk, MemoryDisk};
 
@@ -32,9 +32,12 @@ pub fn run(input: &[u8]) {
     if sealed {
         seal::identity(&mut content);
     }
-    let Ok(decoded) = identity::decode(&content) else { return };
+    let Ok(decoded) = identity::decode(&content, SupportedLevels::RELEASED) else { return };
     let encoded = identity::encode(&decoded).expect("a decoded identity fits");
-    assert_eq!(identity::decode(&encoded).expect("an encoded identity can be decoded"), decoded);
+    assert_eq!(
+        identity::decode(&encoded, SupportedLevels::RELEASED).expect("an encoded identity can be decoded"),
+        decoded
+    );
     start(&content, &decoded);
 }
 
@@ -45,11 +48,11 @@ fn start(content: &[u8], before: &stored::Identity) {
     disk.write_at(file, 0, &AlignedBuffer::padded(content)).expect("memory accepts it");
     disk.close(file);
     let cluster = Some(ClusterId::new(0xC1));
-    match identity::open(&disk, &SeededRandom::new(1), NodeId::new(before.node), cluster) {
+    match identity::open(&disk, &SeededRandom::new(1), NodeId::new(before.node), cluster, SupportedLevels::RELEASED) {
         Ok(opened) => {
             let expected = stored::Identity { boot_count: before.boot_count + 1, ..before.clone() };
             assert_eq!(opened.identity, expected, "a start is counted");
-            assert_eq!(identity::read(&disk).expect("it was written"), Some(expected));
+            assert_eq!(identity::read(&disk, SupportedLevels::RELEASED).expect("it was written"), Some(expected));
         }
         Err(_) => assert_eq!(disk.content(IDENTITY_FILE).as_deref(), Some(content), "a refusal changes nothing"),
     }
@@ -58,8 +61,7 @@ fn start(content: &[u8], before: &stored::Identity) {
 /// Identities with and without founders, and manifests of real journals.
 pub fn seeds() -> Vec<Vec<u8>> {
     let node = |id| stored::Node { id, address: format!("n{id}:1"), incarnation: id, ..stored::Node::default() };
-    let plain =
-        stored::Identity { version: FORMAT_VERSION, node: 1, incarnation: 9, boot_count: 3, ..Default::default() };
+    let plain = stored::Identity { level: 1, node: 1, incarnation: 9, boot_count: 3, ..Default::default() };
     let joined = stored::Identity {
         cluster_id: 0xC1,
         founders: vec![node(1), node(2)],

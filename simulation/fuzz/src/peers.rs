@@ -107,7 +107,6 @@ pub fn seeds() -> Vec<Vec<u8>> {
         reply::Kind::TransferLeader(peer::TransferLeaderReply { refused: String::new() }),
     ];
     let state = stored::MachineState {
-        version: 1,
         applied: Some(stored::EntryId { term: 3, index: 9 }),
         membership: Some(membership),
         membership_set_at: Some(stored::EntryId { term: 3, index: 8 }),

@@ -36,7 +36,7 @@ const APPEND_ONE: usize = 0;
 const APPEND: &str = "/quipu.v1.Records/Append";
 const READ: &str = "/quipu.v1.Records/Read";
 /// Later calls, so that the ones above keep their numbers.
-const MORE: [&str; 81] = [
+const MORE: [&str; 82] = [
     "/quipu.v1.Records/OffsetAt",
     "/quipu.v1.Cluster/AlterLog",
     "/quipu.v1.Cluster/DeleteLog",
@@ -118,6 +118,7 @@ const MORE: [&str; 81] = [
     "/quipu.v1.Topics/ChangeTopicDefaults",
     "/quipu.v1.Placement/ConfirmDiskLoss",
     "/quipu.v1.Operator/CreateCluster",
+    "/quipu.v1.Cluster/FinalizeUpgrade",
 ];
 const IMPORT_RECORDS: &str = "/quipu.v1.Backups/ImportRecords";
 const CREATE_TOPIC: &str = "/quipu.v1.Topics/CreateTopic";

@@ -28,6 +28,8 @@ pub(crate) mod tls;
 
 use std::sync::Arc;
 
+use parking_lot::Mutex;
+use quipu_protocol::SupportedLevels;
 use quipu_protocol::environment::{Clock, Environment, Tls};
 
 use crate::environment::relay::{MessageFaults, Relays};
@@ -58,12 +60,20 @@ pub(crate) struct Host {
     pub(crate) suspensions: Arc<Suspensions>,
     /// `None` if its processes use no TLS.
     pub(crate) identity: Option<Identity>,
+    /// The levels of the build that its next process runs.
+    pub(crate) levels: Arc<Mutex<SupportedLevels>>,
 }
 
 impl Host {
+    /// Like [`new`](Self::new), for a host whose programs have to work with a cluster of either level.
+    pub(crate) fn of_next_release(seed: u64, number: u64) -> Self {
+        Self { levels: Arc::new(Mutex::new(SupportedLevels::WITH_TEST_LEVEL)), ..Self::new(seed, number) }
+    }
+
     /// Creates the host of this number under `seed`.
     pub(crate) fn new(seed: u64, number: u64) -> Self {
         Self {
+            levels: Arc::default(),
             wall: Arc::default(),
             random: Arc::new(SeededRandom::new(seed, number)),
             resets: Arc::default(),
@@ -100,6 +110,7 @@ impl Host {
             tls,
             spans: None,
             states: Arc::default(),
+            levels: *self.levels.lock(),
         };
         let relays = |message_faults: &Arc<MessageFaults>| Relays {
             environment: environment.clone(),

@@ -3,12 +3,14 @@
 //!
 //! ```text
 //!   0         8          12        16            24
-//!   │ QUIPUID\0 │ version  │ length  │ checksum    │ quipu.stored.v1.Identity, then zeros to a block
-//!               └ u32 ─────┴ u32 ────┘ u64, XXH3 of version, length and message
+//!   │ QUIPUID\0 │ level    │ length  │ checksum    │ quipu.stored.v1.Identity, then zeros to a block
+//!               └ u32 ─────┴ u32 ────┘ u64, XXH3 of level, length and message
 //! ```
 //!
-//! Integers are little-endian. This head stays the same in every version, so
+//! Integers are little-endian. This head stays the same in every release, so
 //! that a build can tell the directory of another one from a damaged one.
+//!
+//! The level guards all files of the directory: a node raises it before it writes anything in a newer format.
 //!
 //! The file is created first in a data directory, and replaced atomically. A directory
 //! with data but without an identity is therefore damaged, not new. A node that returns
@@ -22,13 +24,11 @@ use bytes::Buf;
 use prost::Message;
 use quipu_formats::stored;
 use quipu_protocol::environment::Random;
-use quipu_protocol::{ClusterId, NodeId};
+use quipu_protocol::lossless;
+use quipu_protocol::{ClusterId, ClusterLevel, NodeId, SupportedLevels, UnsupportedLevel};
 use twox_hash::XxHash3_64;
 
 use crate::disk::{ALIGNMENT, Disk, read_whole_file, write_whole_file};
-
-/// The version of the formats that this build writes and reads, in data directories and between nodes.
-pub const FORMAT_VERSION: u32 = 18;
 
 /// The file's path in the data directory.
 pub const IDENTITY_FILE: &str = "IDENTITY";
@@ -48,17 +48,15 @@ const HEAD_BYTES: usize = 24;
 /// Error that makes a data directory unusable.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// A build with other formats wrote the directory.
+    /// The directory has a level that this build does not support.
+    #[error("the data directory has {0}. Nothing in it was changed")]
+    Level(#[from] UnsupportedLevel),
+    /// The identity has more fields than its level allows. Writing it again would drop them.
     #[error(
-        "another build wrote the data directory: it has format version {found}, and this build reads only {supported}, \
-         because formats are not migrated before the first release; use that build, or start a new cluster"
+        "the data directory's identity has a field that this build does not know: it needs the later release of Quipu \
+         that has written it. Nothing in the directory was changed"
     )]
-    OtherVersion {
-        /// The version of the data directory.
-        found: u32,
-        /// Version that this build reads.
-        supported: u32,
-    },
+    UnknownField,
     /// The file is damaged or missing.
     #[error("the data directory's identity is damaged: {reason}")]
     Damaged {
@@ -111,7 +109,7 @@ pub struct Opened {
 /// return. Call it before any other file is created in the directory.
 ///
 /// `cluster` is the expected cluster of the node, if known. A directory that has not
-/// joined a cluster yet matches any.
+/// joined a cluster yet matches any. An empty directory gets the lowest of the `supported` levels.
 ///
 /// # Errors
 /// See [`IdentityError`]. The directory is unchanged then.
@@ -120,28 +118,29 @@ pub fn open(
     random: &dyn Random,
     node: NodeId,
     cluster: Option<ClusterId>,
+    supported: SupportedLevels,
 ) -> Result<Opened, IdentityError> {
-    let (identity, is_new) = match read(disk)? {
+    let (identity, is_new) = match read(disk, supported)? {
         Some(identity) => (count_start(identity, node, cluster)?, false),
         None => {
             check_empty(disk)?;
-            (new_identity(random, node), true)
+            (new_identity(random, node, supported.min), true)
         }
     };
     write(disk, &identity)?;
     Ok(Opened { identity, is_new })
 }
 
-/// Reads the identity; `None` if there is none.
+/// Reads the identity for a build with the `supported` levels; `None` if there is none.
 ///
 /// # Errors
 /// See [`IdentityError`].
-pub fn read(disk: &dyn Disk) -> Result<Option<stored::Identity>, IdentityError> {
+pub fn read(disk: &dyn Disk, supported: SupportedLevels) -> Result<Option<stored::Identity>, IdentityError> {
     let content = match read_whole_file(disk, IDENTITY_FILE) {
         Err(error) if error.kind() == ErrorKind::FileTooLarge => return Err(damaged("it is too long")),
         read => read.map_err(|source| IdentityError::Io { operation: "read", source })?,
     };
-    content.map(|content| decode(&content)).transpose()
+    content.map(|content| decode(&content, supported)).transpose()
 }
 
 /// Replaces the identity, atomically; durable on return.
@@ -161,16 +160,15 @@ pub fn write(disk: &dyn Disk, identity: &stored::Identity) -> Result<(), Identit
 /// # Errors
 /// [`IdentityError::TooLarge`].
 pub fn encode(identity: &stored::Identity) -> Result<Vec<u8>, IdentityError> {
-    assert_eq!(identity.version, FORMAT_VERSION, "an identity names the format that it is written in");
     let message = identity.encode_to_vec();
     let bytes = message.len();
     let length = u32::try_from(bytes).ok().filter(|_| bytes <= MAX_IDENTITY_BYTES);
     let Some(length) = length else { return Err(IdentityError::TooLarge { bytes }) };
     let mut content = Vec::with_capacity(HEAD_BYTES + bytes);
     content.extend(MAGIC);
-    content.extend(FORMAT_VERSION.to_le_bytes());
+    content.extend(identity.level.to_le_bytes());
     content.extend(length.to_le_bytes());
-    content.extend(checksum(FORMAT_VERSION, length, &message).to_le_bytes());
+    content.extend(checksum(identity.level, length, &message).to_le_bytes());
     content.extend(message);
     content.resize(content.len().next_multiple_of(ALIGNMENT), 0);
     Ok(content)
@@ -179,15 +177,15 @@ pub fn encode(identity: &stored::Identity) -> Result<Vec<u8>, IdentityError> {
 /// Decodes the identity from a file's content.
 ///
 /// # Errors
-/// [`IdentityError::OtherVersion`] and [`IdentityError::Damaged`].
-pub fn decode(content: &[u8]) -> Result<stored::Identity, IdentityError> {
+/// If the content is damaged, or a build with the `supported` levels must not use it.
+pub fn decode(content: &[u8], supported: SupportedLevels) -> Result<stored::Identity, IdentityError> {
     if content.len() < HEAD_BYTES {
         return Err(damaged("it is too short"));
     }
     let (mut head, rest) = content.split_at(HEAD_BYTES);
     let mut magic = [0; MAGIC.len()];
     head.copy_to_slice(&mut magic);
-    let version = head.get_u32_le();
+    let level = head.get_u32_le();
     let length = head.get_u32_le();
     let sum = head.get_u64_le();
     if magic != MAGIC {
@@ -195,26 +193,36 @@ pub fn decode(content: &[u8]) -> Result<stored::Identity, IdentityError> {
     }
     let parts = usize::try_from(length).ok().and_then(|length| rest.split_at_checked(length));
     let (message, padding) = parts.ok_or(damaged("it is cut short"))?;
-    if checksum(version, length, message) != sum {
+    if checksum(level, length, message) != sum {
         return Err(damaged("its checksum does not match"));
     }
-    // The version is reliable only now that the checksum was verified.
-    if version != FORMAT_VERSION {
-        return Err(IdentityError::OtherVersion { found: version, supported: FORMAT_VERSION });
-    }
+    // The level is reliable only now that the checksum was verified. Of a higher level, only the release is read.
+    let decoded = stored::Identity::decode(message);
+    let release = decoded.as_ref().map_or("", |identity| &identity.release);
+    supported.check(ClusterLevel::new(level), release)?;
     if !content.len().is_multiple_of(ALIGNMENT) || padding.len() >= ALIGNMENT || padding.iter().any(|byte| *byte != 0) {
         return Err(damaged("its padding is wrong"));
     }
-    let identity = stored::Identity::decode(message).map_err(|_| damaged("it cannot be decoded"))?;
-    if identity.version != version {
-        return Err(damaged("its format version is invalid"));
+    let identity = decoded.map_err(|_| damaged("it cannot be decoded"))?;
+    if identity.level != level {
+        return Err(damaged("it has two levels"));
     }
+    lossless::check(&identity, message.len()).map_err(|_| IdentityError::UnknownField)?;
     Ok(identity)
 }
 
-fn new_identity(random: &dyn Random, node: NodeId) -> stored::Identity {
+/// Raises the level in `identity` to `level`, unless it is higher already.
+pub fn raise_level(identity: &mut stored::Identity, level: ClusterLevel) {
+    if level.get() > identity.level {
+        identity.level = level.get();
+        level.first_release().clone_into(&mut identity.release);
+    }
+}
+
+fn new_identity(random: &dyn Random, node: NodeId, level: ClusterLevel) -> stored::Identity {
     stored::Identity {
-        version: FORMAT_VERSION,
+        level: level.get(),
+        release: level.first_release().to_owned(),
         node: node.get(),
         // 0 means "unknown" in messages.
         incarnation: random.next().max(1),
@@ -255,10 +263,10 @@ fn check_empty(disk: &dyn Disk) -> Result<(), IdentityError> {
     Ok(())
 }
 
-/// Checksum of everything after the magic: version, length and message.
-fn checksum(version: u32, length: u32, message: &[u8]) -> u64 {
+/// Checksum of everything after the magic: level, length and message.
+fn checksum(level: u32, length: u32, message: &[u8]) -> u64 {
     let mut hasher = XxHash3_64::new();
-    hasher.write(&version.to_le_bytes());
+    hasher.write(&level.to_le_bytes());
     hasher.write(&length.to_le_bytes());
     hasher.write(message);
     hasher.finish()

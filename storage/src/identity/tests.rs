@@ -6,11 +6,12 @@ use quipu_fakes::SeededRandom;
 use super::*;
 use crate::disk::{Access, AlignedBuffer, MemoryDisk};
 
+const RELEASED: SupportedLevels = SupportedLevels::RELEASED;
 const NODE: NodeId = NodeId::new(3);
 const CLUSTER: ClusterId = ClusterId::new(77);
 
 fn start(disk: &MemoryDisk) -> Result<Opened, IdentityError> {
-    open(disk, &SeededRandom::new(1000), NODE, Some(CLUSTER))
+    open(disk, &SeededRandom::new(1000), NODE, Some(CLUSTER), RELEASED)
 }
 
 fn joined(cluster: ClusterId) -> MemoryDisk {
@@ -24,13 +25,13 @@ fn joined(cluster: ClusterId) -> MemoryDisk {
 #[test]
 fn empty_directory_gets_an_identity_and_keeps_it() {
     let disk = MemoryDisk::new(1);
-    assert!(read(&disk).unwrap().is_none());
+    assert!(read(&disk, RELEASED).unwrap().is_none());
     let first = start(&disk).unwrap();
     assert!(first.is_new);
     assert_eq!((first.identity.node, first.identity.boot_count, first.identity.cluster_id), (3, 1, 0));
     assert_ne!(first.identity.incarnation, 0);
 
-    let second = open(&disk, &SeededRandom::new(5), NODE, None).unwrap();
+    let second = open(&disk, &SeededRandom::new(5), NODE, None, RELEASED).unwrap();
     assert!(!second.is_new);
     assert_eq!(second.identity, stored::Identity { boot_count: 2, ..first.identity });
 }
@@ -42,7 +43,7 @@ fn start_is_counted_durably_before_it_returns() {
         let disk = disk.kill(count);
         let opened = start(&disk).unwrap();
         for seed in 0..10 {
-            assert_eq!(read(&disk.restore(seed)).unwrap(), Some(opened.identity.clone()));
+            assert_eq!(read(&disk.restore(seed), RELEASED).unwrap(), Some(opened.identity.clone()));
         }
     }
 }
@@ -51,11 +52,11 @@ fn start_is_counted_durably_before_it_returns() {
 fn power_cut_during_a_start_leaves_the_old_count_or_the_new_one() {
     for count in 1.. {
         let disk = joined(CLUSTER);
-        let before = read(&disk).unwrap().unwrap();
+        let before = read(&disk, RELEASED).unwrap().unwrap();
         disk.cut_power_at(count);
         let opened = start(&disk);
         for seed in 0..30 {
-            let left = read(&disk.restore(seed)).unwrap().expect("the identity");
+            let left = read(&disk.restore(seed), RELEASED).unwrap().expect("the identity");
             let counted = left.boot_count - before.boot_count;
             assert!(counted == 1 || (opened.is_err() && counted == 0), "cut at {count}, seed {seed}: {counted}");
         }
@@ -74,39 +75,53 @@ fn data_without_an_identity_is_reported_as_damage() {
         start(&disk).expect("data beside an identity");
         disk.remove(IDENTITY_FILE).unwrap();
         assert!(matches!(start(&disk), Err(IdentityError::Damaged { .. })));
-        assert!(read(&disk).unwrap().is_none(), "a refused directory was given an identity");
+        assert!(read(&disk, RELEASED).unwrap().is_none(), "a refused directory was given an identity");
     }
 }
 
 #[test]
 fn directory_of_another_node_or_cluster_is_refused_and_unchanged() {
     let disk = joined(ClusterId::new(78));
-    let before = read(&disk).unwrap();
+    let before = read(&disk, RELEASED).unwrap();
     let refused = start(&disk).unwrap_err();
     assert!(matches!(refused, IdentityError::OtherCluster { found, expected: CLUSTER } if found.get() == 78));
-    let refused = open(&disk, &SeededRandom::new(1), NodeId::new(4), None).unwrap_err();
+    let refused = open(&disk, &SeededRandom::new(1), NodeId::new(4), None, RELEASED).unwrap_err();
     assert!(matches!(refused, IdentityError::OtherNode { found: NODE, expected } if expected.get() == 4));
     assert_eq!(refused.to_string(), "the data directory belongs to node 3, not to node 4");
-    assert_eq!(read(&disk).unwrap(), before);
-    open(&disk, &SeededRandom::new(1), NODE, None).expect("no cluster in particular is expected");
+    assert_eq!(read(&disk, RELEASED).unwrap(), before);
+    open(&disk, &SeededRandom::new(1), NODE, None, RELEASED).expect("no cluster in particular is expected");
 }
 
 #[test]
-fn directory_of_an_earlier_or_a_later_build_is_refused_by_name_and_unchanged() {
-    for version in [FORMAT_VERSION - 1, FORMAT_VERSION + 1] {
-        let disk = joined(CLUSTER);
-        let message = b"what another build writes";
-        let mut content = MAGIC.to_vec();
-        content.extend(version.to_le_bytes());
-        let length = u32::try_from(message.len()).unwrap();
-        content.extend(length.to_le_bytes());
-        content.extend(checksum(version, length, message).to_le_bytes());
-        content.extend(message);
-        write_whole_file(&disk, IDENTITY_FILE, &content).unwrap();
-        let refused = start(&disk).unwrap_err();
-        assert!(matches!(refused, IdentityError::OtherVersion { found, .. } if found == version));
-        assert_eq!(disk.content(IDENTITY_FILE).unwrap(), AlignedBuffer::padded(&content)[..]);
-    }
+fn directory_of_a_later_level_is_unchanged_and_names_the_release_that_it_needs() {
+    let disk = joined(CLUSTER);
+    let identity = read(&disk, RELEASED).unwrap().unwrap();
+    write(&disk, &stored::Identity { level: 41, release: "7.1.0".to_owned(), ..identity }).unwrap();
+    let before = disk.content(IDENTITY_FILE).unwrap();
+
+    let refused = start(&disk).unwrap_err().to_string();
+
+    assert!(refused.starts_with("the data directory has level 41, and this build supports only level"), "{refused}");
+    assert!(refused.contains("it needs Quipu 7.1.0 or later"), "{refused}");
+    assert_eq!(disk.content(IDENTITY_FILE).unwrap(), before);
+}
+
+#[test]
+fn identity_with_an_unknown_field_is_not_written_again_without_it() {
+    let disk = joined(CLUSTER);
+    let identity = read(&disk, RELEASED).unwrap().unwrap();
+    let mut message = identity.encode_to_vec();
+    prost::encoding::uint64::encode(999, &1, &mut message);
+    let length = u32::try_from(message.len()).unwrap();
+    let mut content = MAGIC.to_vec();
+    content.extend(identity.level.to_le_bytes());
+    content.extend(length.to_le_bytes());
+    content.extend(checksum(identity.level, length, &message).to_le_bytes());
+    content.extend(message);
+    write_whole_file(&disk, IDENTITY_FILE, &content).unwrap();
+
+    assert!(matches!(start(&disk), Err(IdentityError::UnknownField)));
+    assert_eq!(disk.content(IDENTITY_FILE).unwrap(), AlignedBuffer::padded(&content)[..]);
 }
 
 #[test]
@@ -134,7 +149,7 @@ fn truncated_identity_is_detected() {
 #[test]
 fn too_large_identity_is_refused() {
     let disk = joined(CLUSTER);
-    let mut identity = read(&disk).unwrap().unwrap();
+    let mut identity = read(&disk, RELEASED).unwrap().unwrap();
     let address = "x".repeat(MAX_IDENTITY_BYTES);
     identity.founders.push(stored::Node { address, ..stored::Node::default() });
     assert!(matches!(write(&disk, &identity), Err(IdentityError::TooLarge { bytes }) if bytes > MAX_IDENTITY_BYTES));
@@ -143,7 +158,7 @@ fn too_large_identity_is_refused() {
 proptest! {
     #[test]
     fn any_bytes_result_in_an_error_or_an_identity(content in prop::collection::vec(any::<u8>(), 0..200)) {
-        prop_assert!(decode(&content).is_err(), "chance does not make a checksum");
+        prop_assert!(decode(&content, RELEASED).is_err(), "chance does not make a checksum");
     }
 
     #[test]
@@ -158,9 +173,10 @@ proptest! {
         content.extend(checksum(version, length, &message).to_le_bytes());
         content.extend(&message);
         content.resize(ALIGNMENT, 0);
-        match decode(&content) {
-            Ok(identity) => prop_assert_eq!(identity.version, FORMAT_VERSION),
-            Err(IdentityError::OtherVersion { found, .. }) => prop_assert_eq!(found, version),
+        match decode(&content, RELEASED) {
+            Ok(identity) => prop_assert_eq!(identity.level, version),
+            Err(IdentityError::Level(unsupported)) => prop_assert_eq!(unsupported.level.get(), version),
+            Err(IdentityError::UnknownField) => {}
             Err(error) => prop_assert!(matches!(error, IdentityError::Damaged { .. }), "{error}"),
         }
     }
@@ -170,7 +186,7 @@ proptest! {
         node: u64, incarnation: u64, boot_count: u64, cluster_id: u64, address in "[a-z0-9.:]{0,40}",
     ) {
         let identity = stored::Identity {
-            version: FORMAT_VERSION,
+            level: 1,
             node,
             incarnation,
             boot_count,
@@ -179,6 +195,6 @@ proptest! {
             ..stored::Identity::default()
         };
         let content = encode(&identity).unwrap();
-        prop_assert_eq!(decode(&content).unwrap(), identity);
+        prop_assert_eq!(decode(&content, RELEASED).unwrap(), identity);
     }
 }

@@ -15,7 +15,7 @@ use openraft::raft::{AppendEntriesRequest, SnapshotResponse, TransferLeaderReque
 use openraft::{Snapshot, SnapshotMeta};
 use prost::Message;
 use quipu_formats::{peer, stored};
-use quipu_protocol::{Index, Term, v1};
+use quipu_protocol::{Index, Term, lossless, v1};
 use quipu_storage::journal::{EntryId, LowSpace, ReplicaKey};
 
 use crate::group::{ElectionState, MAX_TERM_STEP};
@@ -297,7 +297,8 @@ pub(crate) fn send_snapshot(vote: &Vote, snapshot: &RaftSnapshot) -> peer::Snaps
 }
 
 pub(crate) fn receive_snapshot(sent: peer::Snapshot) -> Result<(Vote, RaftSnapshot), Unreadable> {
-    let membership = stored::Membership::decode(sent.membership).map_err(|error| unreadable("a snapshot", error))?;
+    let membership: stored::Membership =
+        lossless::decode(sent.membership).map_err(|error| unreadable("a snapshot", error))?;
     let membership = entry::membership_of(&membership).map_err(|error| unreadable("a snapshot", error))?;
     let meta = SnapshotMeta {
         last_log_id: sent.last.map(log_id_from_wire).transpose()?,

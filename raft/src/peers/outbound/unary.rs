@@ -20,7 +20,7 @@ use quipu_protocol::{ClusterId, Digest, Index, LogId, NodeId, Term, v1};
 use quipu_storage::journal::{Entry, EntryId, ReplicaKey};
 
 use crate::peers::bounds::MAX_MESSAGE_BYTES;
-use crate::peers::{Peers, StreamKind, check_format};
+use crate::peers::{Peers, StreamKind};
 
 /// A unary call to a peer failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -49,7 +49,6 @@ impl Peers {
         let reply = self.within(address, deadline, client.hello(request)).await?;
         let from = reply.from;
         let from = from.ok_or_else(|| UnaryError::Unreachable(format!("{address} did not introduce itself")))?;
-        check_format(&from).map_err(|refusal| self.refused(address, refusal))?;
         if let Some(refusal) = reply.refusal
             && self.cluster() == Some(ClusterId::new(from.cluster_id))
         {

@@ -58,5 +58,6 @@ pub fn environment(seed: u64) -> Environment {
         tls: None,
         spans: None,
         states: Arc::default(),
+        levels: quipu_protocol::SupportedLevels::RELEASED,
     }
 }

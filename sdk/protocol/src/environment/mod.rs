@@ -52,4 +52,6 @@ pub struct Environment {
     pub spans: Option<Arc<dyn Spans>>,
     /// The replicated states that run with this environment.
     pub states: Arc<States>,
+    /// The levels that the build supports. Tests change them, to play the builds of two releases.
+    pub levels: crate::SupportedLevels,
 }

@@ -12,7 +12,7 @@ pub struct Error {
     /// Kind, for programs. Unset if the client does not know the kind yet.
     #[prost(
         oneof = "error::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43"
     )]
     pub kind: ::core::option::Option<error::Kind>,
 }
@@ -103,6 +103,8 @@ pub mod error {
         UserExists(super::UserExists),
         #[prost(message, tag = "42")]
         TransactionRefused(super::TransactionRefused),
+        #[prost(message, tag = "43")]
+        UpgradeBlocked(super::UpgradeBlocked),
     }
 }
 /// Only the leader can answer, which is another node. Nothing was changed.
@@ -743,6 +745,19 @@ pub mod transaction_refused {
             }
         }
     }
+}
+/// The cluster's level cannot be raised. Nothing was changed.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpgradeBlocked {
+    /// The requested level.
+    #[prost(uint32, tag = "1")]
+    pub level: u32,
+    /// Nodes whose builds do not support it.
+    #[prost(uint64, repeated, tag = "2")]
+    pub lacking: ::prost::alloc::vec::Vec<u64>,
+    /// Nodes that do not answer, so that their builds are unknown.
+    #[prost(uint64, repeated, tag = "3")]
+    pub down: ::prost::alloc::vec::Vec<u64>,
 }
 /// The part of a log that key compaction has changed. All 0 if there is none.
 /// `tombstones_from <= compacted_end <= gaps_end <= end of the log`.
@@ -4418,6 +4433,9 @@ pub struct StatusResponse {
     /// Nodes with an empty data directory that cannot join without an operator, sorted by id.
     #[prost(message, repeated, tag = "11")]
     pub waiting_nodes: ::prost::alloc::vec::Vec<WaitingNode>,
+    /// Level of the cluster, from 1. Nodes write only what it allows. 0 while the node has no cluster yet.
+    #[prost(uint32, tag = "12")]
+    pub level: u32,
 }
 /// A node with an empty data directory that asks to join, and is refused until an operator acts.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4544,7 +4562,7 @@ pub struct NodeStatus {
     pub address: ::prost::alloc::string::String,
     #[prost(enumeration = "node_status::State", tag = "3")]
     pub state: i32,
-    /// The software's version; empty when the node is down.
+    /// The software's version. For a node that is down, that of its last start.
     #[prost(string, tag = "4")]
     pub version: ::prost::alloc::string::String,
     /// Counters of its journal; unset if the node is down.
@@ -4601,6 +4619,15 @@ pub struct NodeStatus {
     /// Set if a node of another cluster has called it as a peer in the last 10 seconds.
     #[prost(message, optional, tag = "21")]
     pub foreign_caller: ::core::option::Option<ForeignCaller>,
+    /// The levels of its build. For a node that is down, those of its last start.
+    #[prost(message, optional, tag = "22")]
+    pub supported_levels: ::core::option::Option<SupportedLevels>,
+    /// Level of its data directory, which follows that of the cluster; 0 if the node is down.
+    #[prost(uint32, tag = "23")]
+    pub level: u32,
+    /// Time of its first start with a build whose highest level is the present one, ms since 1970; 0 if unknown.
+    #[prost(int64, tag = "24")]
+    pub upgraded_at: i64,
 }
 /// Nested message and enum types in `NodeStatus`.
 pub mod node_status {
@@ -4652,6 +4679,33 @@ pub mod node_status {
             }
         }
     }
+}
+/// The levels of the clusters in which a build can run.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SupportedLevels {
+    #[prost(uint32, tag = "1")]
+    pub min: u32,
+    #[prost(uint32, tag = "2")]
+    pub max: u32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FinalizeUpgradeRequest {
+    /// The new level, from 1. A level that the cluster has reached already changes nothing.
+    #[prost(uint32, tag = "1")]
+    pub level: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FinalizeUpgradeResponse {
+    /// Level of the cluster after the call.
+    #[prost(uint32, tag = "1")]
+    pub level: u32,
+    /// False if the cluster had the requested level before.
+    #[prost(bool, tag = "2")]
+    pub changed: bool,
+    /// Nodes that have not confirmed within a few seconds that their data directories have the level. They
+    /// get it with their next contact.
+    #[prost(uint64, repeated, tag = "3")]
+    pub unconfirmed: ::prost::alloc::vec::Vec<u64>,
 }
 /// A node of another cluster with the same `cluster_name`, or likewise without one.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4939,6 +4993,20 @@ pub mod cluster_client {
             }
             call(&mut self.0, request.into_request())
         }
+        /// Raises the cluster's level. No node can return to a build without that level afterwards. Rejected
+        /// with UpgradeBlocked unless every node answers, and supports the level. May be repeated.
+        pub fn finalize_upgrade(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FinalizeUpgradeRequest>,
+        ) -> grpc::Answer<'_, super::FinalizeUpgradeResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::FinalizeUpgradeRequest>,
+            ) -> grpc::Answer<'_, super::FinalizeUpgradeResponse> {
+                client.unary("/quipu.v1.Cluster/FinalizeUpgrade", request)
+            }
+            call(&mut self.0, request.into_request())
+        }
     }
 }
 /// The server of `Cluster`.
@@ -5006,6 +5074,17 @@ pub mod cluster_server {
         ) -> impl Future<
             Output = Result<
                 tonic::Response<super::AllocateProducerResponse>,
+                tonic::Status,
+            >,
+        > + Send;
+        /// Raises the cluster's level. No node can return to a build without that level afterwards. Rejected
+        /// with UpgradeBlocked unless every node answers, and supports the level. May be repeated.
+        fn finalize_upgrade(
+            &self,
+            request: tonic::Request<super::FinalizeUpgradeRequest>,
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::FinalizeUpgradeResponse>,
                 tonic::Status,
             >,
         > + Send;
@@ -5113,6 +5192,15 @@ pub mod cluster_server {
                             service,
                             |service, request| Box::pin(
                                 service.allocate_producer(request),
+                            ),
+                        )
+                }
+                "/quipu.v1.Cluster/FinalizeUpgrade" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(
+                                service.finalize_upgrade(request),
                             ),
                         )
                 }

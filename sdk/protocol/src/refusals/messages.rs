@@ -1,8 +1,8 @@
 //! The longer messages of refusals, and the limits that keep an error within a gRPC header.
 
 use crate::outcomes::SHARE;
-use crate::v1;
 use crate::v1::cursor_refused::Reason;
+use crate::{ClusterLevel, NodeId, v1};
 
 pub(super) fn cursor_reason(reason: &Reason) -> String {
     match reason {
@@ -25,6 +25,23 @@ pub(super) fn cursor_reason(reason: &Reason) -> String {
         }
         Reason::Holds(_) => "it holds records: release its hold first".to_owned(),
     }
+}
+
+/// Says which nodes keep the cluster from `level`, and what to do about each kind.
+pub(super) fn upgrade_obstacles(level: ClusterLevel, lacking: &[NodeId], down: &[NodeId]) -> String {
+    let named = |nodes: &[NodeId]| {
+        let numbers: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
+        format!("{} {}", if nodes.len() == 1 { "node" } else { "nodes" }, numbers.join(", "))
+    };
+    let mut obstacles = Vec::new();
+    if !lacking.is_empty() {
+        obstacles.push(format!("level {level} is not supported by {}: upgrade each of them", named(lacking)));
+    }
+    if !down.is_empty() {
+        let down = named(down);
+        obstacles.push(format!("there is no answer from {down}: start each with the new build, or remove it"));
+    }
+    format!("the upgrade cannot be finalized, and nothing was changed: {}", obstacles.join("; "))
 }
 
 /// Maximum length of a message. Errors travel in headers, which most gRPC implementations limit to

@@ -23,10 +23,10 @@ use tonic::Code;
 use crate::v1::cursor_refused::Reason;
 use crate::v1::error::Kind;
 use crate::{
-    ByteCount, CheckpointId, ClusterId, LogConfig, NodeId, Offset, OffsetRange, ProducerEpoch, ProducerId, Sequence,
-    WriterEpoch, v1,
+    ByteCount, CheckpointId, ClusterId, ClusterLevel, LogConfig, NodeId, Offset, OffsetRange, ProducerEpoch,
+    ProducerId, Sequence, WriterEpoch, v1,
 };
-use messages::{cursor_reason, held, shortened, within_a_header};
+use messages::{cursor_reason, held, shortened, upgrade_obstacles, within_a_header};
 
 /// Properties of a kind of refusal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -373,6 +373,16 @@ refusals! {
     user_exists(name: &str) => UserExists { name: name.to_owned() },
         status: AlreadyExists, retry: Never, changed: Nothing,
         message: format!("user {name:?} exists: `quipu user rotate` gives it a new secret");
+
+    /// The cluster cannot get `level`, because the builds of the nodes `lacking` do not support it, or those of the
+    /// nodes that are `down` are unknown.
+    upgrade_blocked(level: ClusterLevel, lacking: &[NodeId], down: &[NodeId]) => UpgradeBlocked {
+            level: level.get(),
+            lacking: lacking.iter().map(|node| node.get()).collect(),
+            down: down.iter().map(|node| node.get()).collect(),
+        },
+        status: FailedPrecondition, retry: Never, changed: Nothing,
+        message: upgrade_obstacles(level, lacking, down);
 }
 
 impl v1::Error {

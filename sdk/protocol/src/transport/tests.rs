@@ -99,6 +99,7 @@ fn environment() -> Environment {
         tls: None,
         spans: None,
         states: Arc::default(),
+        levels: crate::SupportedLevels::RELEASED,
     }
 }
 

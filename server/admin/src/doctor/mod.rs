@@ -14,6 +14,7 @@ mod site;
 mod survey;
 #[cfg(test)]
 mod tests;
+mod upgrade;
 
 pub use self::finding::{Finding, Severity};
 pub use self::site::Site;
@@ -28,6 +29,7 @@ pub fn findings(survey: &Survey, site: &Site) -> Vec<Finding> {
     findings.extend(members::check(survey));
     findings.extend(listeners::check(survey, site));
     findings.extend(data::check(survey));
+    findings.extend(upgrade::forgotten_finalization(survey));
     // A missing majority comes first among the problems, because it stops appends.
     findings.sort_by_key(|finding| (finding.severity, finding.check != "majority"));
     findings

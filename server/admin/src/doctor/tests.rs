@@ -85,6 +85,26 @@ fn last_node(survey: &mut Survey) -> &mut InspectedNode {
 }
 
 #[test]
+fn finalization_is_forgotten_a_week_after_the_last_node_was_upgraded() {
+    let upgraded = |days_ago: [Option<i64>; 3]| {
+        move |survey: &mut Survey| {
+            for (node, days_ago) in survey.status.nodes.iter_mut().zip(days_ago) {
+                node.upgraded_at = days_ago.map(|days| Timestamp::new(NOW - days * DAY_MS));
+                node.supported_levels = quipu_sdk::SupportedLevels::new(1, if days_ago.is_some() { 2 } else { 1 });
+            }
+        }
+    };
+    check(upgraded([Some(9), Some(9), None]), "");
+    check(upgraded([Some(9), Some(9), Some(6)]), "");
+    check(upgraded([Some(9), Some(9), Some(8)]), "level 2 has not been finalized for 8 days $ quipu upgrade finalize");
+    let finalized = |survey: &mut Survey| {
+        upgraded([Some(9); 3])(survey);
+        survey.status.level = quipu_sdk::ClusterLevel::new(2);
+    };
+    check(finalized, "");
+}
+
+#[test]
 fn risks_of_nodes_are_found() {
     check(|_| (), "");
     check(|survey| survey.status.nodes[1].version = "2".to_owned(), "differ in version $ restart n2");

@@ -13,7 +13,7 @@ use super::inventory::KnownDamage;
 use super::listing::Listing;
 use super::rounds::Copied;
 use super::run::Run;
-use super::{Backups, Lookup};
+use super::{Backups, Lookup, levels};
 use crate::error::BackupError;
 use crate::manifest::{Backup, Manifest, SavedLog};
 use crate::names::{self, MANIFESTS, marker_of};
@@ -63,6 +63,7 @@ impl Backups {
     /// and pattern has copied, even if that run was interrupted.
     pub async fn create(&self, client: &Client, options: &CreateOptions) -> Result<Created, BackupError> {
         let cluster = client.cluster_id().await?;
+        levels::of_cluster(client, self.environment.levels).await?;
         // List the logs once before anything is written, so that a wrong pattern or a missing permission leaves no
         // trace in the store. A concurrent change of the topics is no error here: the run lists them again, and
         // retries.
@@ -86,7 +87,11 @@ impl Backups {
         let copier = Copier::new(&writable, client, &run_id, base.logs, options.is_fast);
         let mut run = Run::new(&writable, client, &copier, &run_id, header);
         run.begin(base.protected_by.as_deref()).await?;
-        let Copied { manifest, logs_at_start } = run.copy(options.pattern.as_ref(), options.max_pause_ms).await?;
+        let Copied { mut manifest, logs_at_start } = run.copy(options.pattern.as_ref(), options.max_pause_ms).await?;
+        // An upgrade may have been finalized during the copy.
+        let level = levels::of_cluster(client, self.environment.levels).await?;
+        manifest.level = level.get();
+        level.first_release().clone_into(&mut manifest.release);
         // The backup keeps the id of the run, unless it needs a higher one to sort after a concurrent backup.
         let backup_id = run.finish(&manifest, &manifests).await?;
 

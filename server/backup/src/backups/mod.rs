@@ -6,6 +6,7 @@ mod deletions;
 mod identity;
 mod import;
 mod inventory;
+mod levels;
 mod listing;
 mod point;
 mod preconditions;

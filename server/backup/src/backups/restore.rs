@@ -18,12 +18,13 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use quipu_protocol::v1;
 use quipu_sdk::backups::{BackupCalls, config_from_message};
 use quipu_sdk::{
-    Client, Digest, LogAlteration, LogConfig, LogName, LogRef, LogSummary, NodeStatus, TopicAlteration, TopicConfig,
+    Client, ClusterStatus, Digest, LogAlteration, LogConfig, LogName, LogRef, LogSummary, NodeStatus, TopicAlteration,
+    TopicConfig,
 };
 
 use super::import::{Import, RestoredLogs};
 use super::selection::{Plan, RestoreOptions, Selection};
-use super::{AT_ONCE, Backups, Progress, preconditions};
+use super::{AT_ONCE, Backups, Progress, levels, preconditions};
 use crate::error::BackupError;
 use crate::manifest::{Manifest, size};
 
@@ -69,7 +70,8 @@ impl Backups {
         BackupCalls::new(client).check_readable(None).await?;
         let mut selection = self.select(options).await?;
         let number = number_of(&selection, &options.prefix);
-        let nodes = client.status().await?.nodes;
+        let ClusterStatus { level, nodes, .. } = client.status().await?;
+        levels::check_restore(&selection.manifest, level, self.environment.levels)?;
         adapt_configs(&mut selection, &nodes, number, options.replicas);
         let present = Restore::new(self, client, &selection, number).check_names().await?;
         if present.is_empty() {

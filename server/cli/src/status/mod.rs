@@ -15,6 +15,7 @@ use std::time::Duration;
 use clap::Args;
 use quipu_admin::failure::Failure;
 use quipu_admin::status::{archive_losses, archive_mismatch, cut_links, disk_shortage, repeated_outages, state_name};
+use quipu_admin::upgrade::Upgrade;
 use quipu_admin::utc;
 use quipu_output as output;
 use quipu_output::{Table, counted};
@@ -93,6 +94,7 @@ fn print(arguments: &StatusArguments, status: &ClusterStatus, environment: &Envi
     let mut lines = groups::problems(status);
     lines.extend(node_problems(status));
     lines.extend(status.moves.iter().map(crate::moves::line));
+    lines.extend(Some(Upgrade::of(status)).filter(Upgrade::is_open).map(|upgrade| upgrade.to_string()));
     for line in lines {
         writeln!(out, "{line}")?;
     }

@@ -6,6 +6,7 @@ use maud::{Markup, html};
 use quipu_admin::doctor::{Finding, Severity, Survey, findings};
 use quipu_admin::failure::Failure;
 use quipu_admin::status::{node_phase_name, phase_name, state_name};
+use quipu_admin::upgrade::Upgrade;
 use quipu_output::{counted, grouped};
 use quipu_sdk::{ByteCount, NodePhase, NodeState, NodeStatus, ResyncPhase, SessionDescription};
 
@@ -32,11 +33,13 @@ pub(super) async fn overview(visit: &Visit<'_>) -> Answer {
     let sessions = sessions.and_then(Result::ok).unwrap_or_default();
     let headings =
         ["Node", "State", "Phase", "Address", "Zone", "Disk", " Replicas", " Leaders", "Certificate", "Version"];
+    let upgrade = Upgrade::of(&survey.status);
     Page::new("Cluster").live(interval(&survey)).body(html! {
         (verdict(&survey, &findings(&survey, visit.site)))
         @if !survey.nodes.is_empty() { (charts(&survey)) }
         h2 { "Nodes" }
         (table(&headings, "", html! { @for status in &survey.status.nodes { (node(status, &survey)) } }))
+        p class=(if upgrade.is_open() { "notice" } else { "muted" }) { "Upgrades: " (upgrade) "." }
         h2 { "In progress" }
         (work(&survey, &sessions))
     })

@@ -39,9 +39,9 @@ use cluster_check::MERGE;
 use quipu_formats::peer::refusal::Reason;
 use quipu_formats::peer::{self, Founder, Introduction, JoinReply, Joined, Refusal, join_reply};
 use quipu_formats::stored;
-use quipu_protocol::{ClusterId, Incarnation, NodeId};
+use quipu_protocol::{ClusterId, ClusterLevel, Incarnation, NodeId, SupportedLevels};
 use quipu_state::catalog::bootstrap_nodes;
-use quipu_storage::identity::EMPTIED_FILE;
+use quipu_storage::identity::{self, EMPTIED_FILE};
 use seeds::Answer;
 
 use crate::context::NodeContext;
@@ -217,7 +217,7 @@ fn foreign_peers(decision: &Decision) -> Option<String> {
 ///
 /// 1. The node waits if an address belongs to another node or cluster than is listed, or the peers have several clusters.
 /// 2. If the peers have one cluster, the node takes part in it: as a founder if they name this disk as one.
-/// 3. Otherwise it creates a cluster, once all peers have answered and list the same nodes.
+/// 3. Otherwise it creates a cluster, once all peers have answered, list the same nodes, and support the same levels.
 fn decide(me: &Introduction, answers: &BTreeMap<NodeId, Option<Introduction>>, round: u64) -> Decision {
     for (node, answer) in answers {
         if let Some(answer) = answer.as_ref().filter(|answer| answer.node != node.get()) {
@@ -242,6 +242,9 @@ fn decide(me: &Introduction, answers: &BTreeMap<NodeId, Option<Introduction>>, r
     }
     if let Some((other, _)) = answered().find(|(_, answer)| answer.configured != me.configured) {
         return wait(format!("node {other} lists other nodes for the new cluster"));
+    }
+    if let Some(difference) = answered().find_map(|(_, answer)| other_levels(me, answer)) {
+        return wait(difference);
     }
     let mut founders = Founders::new();
     for (node, answer) in answered() {
@@ -282,6 +285,18 @@ fn other_cluster_name(me: &Introduction, other: &Introduction) -> Option<String>
     }
     let Introduction { node, address, cluster_name, .. } = other;
     Some(format!("node {node} at {address} has the cluster_name {cluster_name:?}, and this node {:?}", me.cluster_name))
+}
+
+/// Describes the difference if the build of `other` has other levels than that of this node. A new cluster begins with
+/// the highest level of its first leader, which all founders have to support.
+fn other_levels(me: &Introduction, other: &Introduction) -> Option<String> {
+    let [own, theirs] = [me, other].map(|from| SupportedLevels::from(from.supported_levels.unwrap_or_default()));
+    (own != theirs).then(|| {
+        format!(
+            "node {} supports {theirs}, and this node {own}: run one release on all nodes of a new cluster",
+            other.node
+        )
+    })
 }
 
 fn wait(reason: String) -> Decision {
@@ -356,6 +371,7 @@ fn classify_refusal(node: NodeId, by: NodeId, refusal: Refusal) -> Result<JoinOu
         Reason::OlderDisk | Reason::OtherCluster | Reason::Malformed => {
             Err(Fatal::Refused { by, reason: refusal.message })
         }
+        Reason::UnsupportedLevel => Err(Fatal::OtherRelease { reason: refusal.message }),
         // An earlier request has added the node, and its answer was lost.
         Reason::Removed => Err(Fatal::Removed { node }),
         Reason::LossNotConfirmed | Reason::NotResumed => Ok(JoinOutcome::NeedsOperator(refusal.message)),
@@ -380,6 +396,7 @@ fn record_join(context: &NodeContext, joined: Joined) -> Result<(), Fatal> {
     context.remember_cluster(|identity| {
         identity.cluster_id = joined.cluster_id;
         identity.catalog_replica = joined.catalog_replica;
+        identity::raise_level(identity, ClusterLevel::new(joined.level));
         let peer = |peer: peer::NodeAddress| stored::NodeAddress { node: peer.node, address: peer.address };
         identity.peers = joined.nodes.into_iter().filter(|node| !node.address.is_empty()).map(peer).collect();
         identity.recovered_from = joined.recovered_from;

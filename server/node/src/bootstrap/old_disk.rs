@@ -87,6 +87,10 @@ fn keep_refusal(context: &NodeContext, by: NodeId, refusal: Refusal) -> Fatal {
         // The catalog records a removal, so no file is needed.
         return Fatal::Removed { node: context.config().node };
     }
+    if refusal.reason() == Reason::UnsupportedLevel {
+        // Another build can use the directory.
+        return Fatal::OtherRelease { reason: refusal.message };
+    }
     let reason = refusal.message;
     if let Err(error) = write_whole_file(&**context.disk(), REFUSAL_FILE, format!("{reason}\n").as_bytes()) {
         tracing::warn!(%error, "cannot record that this data directory is refused");

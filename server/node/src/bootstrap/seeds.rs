@@ -16,7 +16,10 @@ use futures_util::FutureExt as _;
 use quipu_formats::peer::Introduction;
 use quipu_protocol::{Incarnation, NodeId};
 
-use super::{Decision, Founders, HELLO_TIMEOUT, Inquiry, cluster_id, decide_among_members, other_cluster_name, wait};
+use super::{
+    Decision, Founders, HELLO_TIMEOUT, Inquiry, cluster_id, decide_among_members, other_cluster_name, other_levels,
+    wait,
+};
 use crate::context::NodeContext;
 
 /// Maximum number of addresses that are asked in one round.
@@ -114,6 +117,9 @@ pub(super) fn found(me: &Introduction, answers: &[Answer], count: u32) -> Decisi
     let mut founders = Founders::new();
     for node in 1..=u64::from(count) {
         let Some(founder) = by_node.get(&node) else { return wait(format!("node {node} does not answer")) };
+        if let Some(difference) = other_levels(me, founder) {
+            return wait(difference);
+        }
         founders.insert(NodeId::new(node), (Incarnation::new(founder.incarnation), founder.address.clone()));
     }
     Decision::Create { cluster: cluster_id(&founders), founders }

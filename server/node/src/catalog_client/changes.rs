@@ -228,8 +228,12 @@ impl CatalogClient {
         let Some(command) = command else {
             return Ok(CatalogReply { version: catalog.view(catalog::Catalog::version), outcome: None });
         };
-        let now = self.context.peers().clock().stamp().at;
-        propose(&catalog, catalog::encode(now, command)).await
+        propose(&catalog, self.encode(command)).await
+    }
+
+    /// Encodes a command with this node's time and level.
+    pub(crate) fn encode(&self, command: Command) -> Bytes {
+        catalog::encode_at(self.context.level().get(), self.context.peers().clock().stamp().at, command)
     }
 
     /// Sends `command` to `node`. An empty command asks only for the catalog's version.
@@ -258,7 +262,7 @@ impl CatalogClient {
                 Err(AttemptError::NotLeader(leader))
             }
             // A retry cannot help, so the refusal is the result.
-            refused::Reason::OlderDisk | refused::Reason::OtherCluster => {
+            refused::Reason::OlderDisk | refused::Reason::OtherCluster | refused::Reason::UnsupportedLevel => {
                 Ok(CatalogReply { version: 0, outcome: Some(Outcome::Refusal(refusal)) })
             }
             _ => Err(AttemptError::Refused { message: refusal.message }),

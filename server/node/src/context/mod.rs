@@ -14,12 +14,15 @@ use progress::Progress;
 use quipu_formats::peer::{self, DiskStart, Founder, Introduction};
 use quipu_formats::stored;
 use quipu_protocol::environment::{Clock, Environment, Task};
-use quipu_protocol::{ClusterId, Incarnation, NodeAddress, NodeId};
+use quipu_protocol::{ClusterId, ClusterLevel, Incarnation, NodeAddress, NodeId, SupportedLevels, Writers};
 use quipu_raft::clocks::NodeClock;
 use quipu_raft::group::Resources;
+use quipu_raft::machine::NodeLevel;
 use quipu_raft::peers::{GroupNetwork, LinkLimits, Peers};
+use quipu_state::catalog::{Catalog, CatalogLog};
+use quipu_state::log::LogMachine;
 use quipu_storage::disk::read_whole_file;
-use quipu_storage::identity::{self, FORMAT_VERSION, IdentityError};
+use quipu_storage::identity::{self, IdentityError};
 use quipu_storage::journal::{Damage, DamagedPart, EntryId, Journal, OpenError, Owner, ReplicaKey};
 use quipu_storage::{Disk, Kv, KvError};
 use tokio::sync::oneshot;
@@ -46,6 +49,8 @@ pub(crate) struct NodeContext {
     peers: Arc<Peers>,
     /// The content of the data directory's identity file.
     identity: Mutex<stored::Identity>,
+    /// The level in that identity.
+    level: NodeLevel,
     progress: Progress,
     waiting_nodes: WaitingNodes,
     /// The tasks that were started with [`spawn`](Self::spawn). Dropping a task cancels it.
@@ -66,8 +71,11 @@ impl NodeContext {
         kv: impl FnOnce() -> Result<Arc<dyn Kv>, KvError>,
     ) -> Result<Arc<Self>, NodeStartError> {
         config.validate()?;
+        let supported = environment.levels;
+        // Nothing may change in a directory that this build cannot use, not even to make space.
+        identity::read(&*disk, supported)?;
         quipu_storage::journal::make_space_to_start(&*disk, &config.storage.journal);
-        let mut identity = identity::open(&*disk, &*environment.random, config.node, None)?.identity;
+        let mut identity = identity::open(&*disk, &*environment.random, config.node, None, supported)?.identity;
         // A node creates its journal before it has a cluster. If the journal is gone since,
         // votes and acknowledged entries are gone, too. This disk must not act for the old one.
         if identity.cluster_id != 0 && !has_journal(&*disk) {
@@ -126,7 +134,7 @@ impl NodeContext {
             link_limits(&config),
             NodeClock::among_peers(Arc::clone(&environment.clock), config.max_clock_skew),
             &journal,
-            Introduction { follows_removal, ..introduction(&config, &identity, boot) },
+            Introduction { follows_removal, ..introduction(&config, supported, &identity, boot) },
             addresses(&config, &identity),
             config.bootstrap.relays_connections,
         );
@@ -147,6 +155,7 @@ impl NodeContext {
             kv,
             journal,
             peers,
+            level: NodeLevel::new(supported, ClusterLevel::new(identity.level)),
             identity: Mutex::new(identity),
             tasks: Mutex::default(),
         }))
@@ -215,6 +224,20 @@ impl NodeContext {
         self.identity.lock().clone()
     }
 
+    pub(crate) fn level(&self) -> &NodeLevel {
+        &self.level
+    }
+
+    /// Returns the state of a catalog that has applied nothing, for a replica on this node.
+    pub(crate) fn blank_catalog(&self) -> Catalog {
+        Catalog::default().on(self.level.clone())
+    }
+
+    /// Returns the state of `log` before its first entry, for a replica on this node.
+    pub(crate) fn blank_log(&self, log: &CatalogLog) -> LogMachine {
+        LogMachine::with_exclusive(log.config.writers == Writers::Exclusive).on(self.level.clone())
+    }
+
     /// Incarnation of the disk on which the node runs.
     pub(crate) fn disk_incarnation(&self) -> Incarnation {
         Incarnation::new(self.identity.lock().incarnation)
@@ -234,22 +257,36 @@ impl NodeContext {
         tasks.push(task);
     }
 
-    /// Makes the node's cluster durable, and includes it in the introduction to peers.
+    /// Makes the node's cluster and its level durable, and includes them in the introduction to peers.
     pub(crate) fn remember_cluster(&self, change: impl FnOnce(&mut stored::Identity)) -> Result<(), Fatal> {
         let mut identity = self.identity.lock();
         let mut changed = identity.clone();
         change(&mut changed);
         identity::write(&*self.disk, &changed).map_err(|error| Fatal::Storage { reason: error.to_string() })?;
         *identity = changed;
+        self.level.on_stored(ClusterLevel::new(identity.level));
         for peer in &identity.peers {
             self.peers.set_address(NodeId::new(peer.node), &peer.address);
         }
         self.peers.introduce(|me| {
             me.cluster_id = identity.cluster_id;
+            me.level = identity.level;
             me.follows_removal = false;
             me.recovered_from.clone_from(&identity.recovered_from);
             me.founders = identity.founders.iter().map(founder).collect();
         });
+        Ok(())
+    }
+
+    /// Raises the level of the data directory. From then on the node writes at that level, and refuses older builds.
+    pub(crate) fn store_level(&self, level: ClusterLevel) -> Result<(), IdentityError> {
+        let mut identity = self.identity.lock();
+        let mut changed = identity.clone();
+        identity::raise_level(&mut changed, level);
+        identity::write(&*self.disk, &changed)?;
+        *identity = changed;
+        self.level.on_stored(level);
+        self.peers.introduce(|me| me.level = identity.level);
         Ok(())
     }
 
@@ -362,7 +399,12 @@ fn link_limits(config: &NodeConfig) -> LinkLimits {
     }
 }
 
-fn introduction(config: &NodeConfig, identity: &stored::Identity, boot: u64) -> Introduction {
+fn introduction(
+    config: &NodeConfig,
+    supported: SupportedLevels,
+    identity: &stored::Identity,
+    boot: u64,
+) -> Introduction {
     let configured = config.members().into_iter();
     Introduction {
         node: config.node.get(),
@@ -379,7 +421,9 @@ fn introduction(config: &NodeConfig, identity: &stored::Identity, boot: u64) -> 
         cluster_name: config.bootstrap.cluster_name.clone(),
         kafka_endpoints: config.bootstrap.kafka_endpoints.clone(),
         recovered_from: identity.recovered_from.clone(),
-        format_version: FORMAT_VERSION,
+        version: config.process.version.clone(),
+        supported_levels: Some(supported.into()),
+        level: identity.level,
     }
 }
 

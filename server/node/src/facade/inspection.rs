@@ -229,6 +229,11 @@ impl RaftNode {
         self.parts.catalog.view(look)
     }
 
+    /// This node's replica of the catalog; `None` before it runs.
+    pub fn catalog_replica(&self) -> Option<Group<Catalog>> {
+        self.parts.catalog.replica()
+    }
+
     /// The coordinators and the audit log, as far as they exist.
     pub fn internal_groups(&self) -> Vec<LogId> {
         self.parts.catalog.view(Catalog::internal_groups).unwrap_or_default()

@@ -3,19 +3,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use futures_util::future::{join_all, join3};
 use quipu_protocol::{LogId, NodeId, ReplicaId};
 use quipu_raft::group::{Group, StartError, StopReason};
-use quipu_state::catalog::{Catalog, Place};
+use quipu_state::catalog::Place;
 use quipu_storage::journal::ReplicaKey;
 use tokio::sync::Notify;
 
 use super::Components;
-use crate::bootstrap;
+use crate::context::NodeContext;
 use crate::errors::{self, Fatal};
 use crate::reconciler::Reconciler;
 use crate::repair::scrub;
 use crate::replicas::prepare_start;
+use crate::{bootstrap, upgrades};
 
 /// Pause before the catalog's replica is started again after an error of the metadata store.
 const START_RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -28,6 +30,7 @@ impl Components {
     pub(crate) fn spawn_tasks(self: &Arc<Self>) {
         self.watch_journal();
         self.replicas.answer_peers();
+        self.context.spawn("level", upgrades::follow_level(Arc::clone(&self.context)));
         self.context.spawn("peer-commits", Arc::clone(self).save_peer_commits());
         self.context.spawn("heartbeats", Arc::clone(&self.replicas).run_beats());
         self.context.spawn("disk-watch", Arc::clone(&self.leadership).watch_disk());
@@ -134,7 +137,7 @@ impl Components {
 
     /// Starts this node's replica of the catalog. The node ends if that replica is damaged, or stops by itself later.
     async fn start_catalog(self: &Arc<Self>) -> Result<(), Fatal> {
-        let fatal = |error: &StartError| Fatal::Catalog { reason: errors::chain(error) };
+        let fatal = |error: &StartError| catalog_failure(&self.context, errors::chain(error));
         // The damage may have destroyed everything that the catalog's replica has written. It would then start empty
         // under an id that has voted before, and could vote twice.
         if let Some(damage) = self.context.unattributed_damage() {
@@ -153,7 +156,7 @@ impl Components {
             return Err(fatal(&StartError::Damaged(damage)));
         }
         let group = loop {
-            match Group::start(self.context.resources(key), Catalog::default()).await {
+            match Group::start(self.context.resources(key), self.context.blank_catalog()).await {
                 Err(error) if error.is_transient() => {
                     tracing::warn!(%error, "the catalog's replica cannot start yet");
                     self.context.clock().sleep(START_RETRY_DELAY).await;
@@ -168,7 +171,7 @@ impl Components {
             if reason != StopReason::Shutdown
                 && let Some(context) = context.upgrade()
             {
-                context.progress().fail(Fatal::Catalog { reason: reason.to_string() });
+                context.progress().fail(catalog_failure(&context, reason.to_string()));
             }
         });
         self.context.peers().registry().insert(LogId::CATALOG, replica, Arc::new(group.clone()));
@@ -253,5 +256,14 @@ impl Components {
         self.context.cancel_tasks();
         self.context.peers().close();
         self.catalog.set_replica(None);
+    }
+}
+
+/// Returns the error with which the node ends if its replica of the catalog has stopped for `reason`.
+fn catalog_failure(context: &NodeContext, reason: String) -> Fatal {
+    // A build that is too old must not be reported as a damaged data directory.
+    match context.level().too_new().now_or_never() {
+        Some(error) => Fatal::OtherRelease { reason: error.to_string() },
+        None => Fatal::Catalog { reason },
     }
 }

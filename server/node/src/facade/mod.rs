@@ -57,6 +57,7 @@ use crate::reports::Reports;
 use crate::table::{ReplicaTable, RunState};
 use crate::tiers::Tiers;
 use crate::transactions::Transactions;
+use crate::upgrades::Upgrades;
 
 pub use access::LocalAccessRules;
 pub use coordinators::CoordinatorLookupError;
@@ -221,6 +222,11 @@ impl RaftNode {
     /// Checks and repairs of the records in the object store.
     pub fn tiers(&self) -> Tiers {
         self.parts.tiers()
+    }
+
+    /// The levels of the cluster and of this node, and the finalization of an upgrade.
+    pub fn upgrades(&self) -> Upgrades {
+        Upgrades::new(self.parts.context.clone(), self.parts.catalog.clone())
     }
 
     /// Uploads and reads of checkpoints.

@@ -15,7 +15,7 @@ use quipu_formats::peer::{
 use quipu_protocol::transport::CertifiedNode;
 use quipu_protocol::{Index, LogId, NodeId, ReplicaId};
 use quipu_raft::peers::bounds::OPEN_TIMEOUT;
-use quipu_raft::peers::{Peers, StreamKind, bundles, check_format, refusal, stream};
+use quipu_raft::peers::{Peers, StreamKind, bundles, refusal, stream};
 use quipu_storage::journal::ReplicaKey;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -69,15 +69,11 @@ fn certified_node<T>(request: &Request<T>) -> Option<CertifiedNode> {
 }
 
 /// Returns the message of a unary call. Fails if the sender that the message names differs from the caller's
-/// certificate, or uses another format version. `from` extracts the sender's introduction.
+/// certificate. `from` extracts the sender's introduction.
 fn authenticate<T>(request: Request<T>, from: fn(&T) -> &Option<peer::Introduction>) -> Result<T, Status> {
     let anonymous = peer::Introduction::default();
     let from = from(request.get_ref()).as_ref();
-    let checked = match stream::check_certificate(certified_node(&request), from.unwrap_or(&anonymous)) {
-        Ok(()) => from.map_or(Ok(()), check_format),
-        Err(refusal) => Err(refusal),
-    };
-    if let Err(refusal) = checked {
+    if let Err(refusal) = stream::check_certificate(certified_node(&request), from.unwrap_or(&anonymous)) {
         tracing::warn!(reason = %refusal.message, "peer refused");
         return Err(Status::permission_denied(refusal.message));
     }
@@ -92,7 +88,7 @@ impl PeersRpc for PeersService {
     async fn hello(&self, request: Request<HelloRequest>) -> Result<Response<HelloReply>, Status> {
         let from = authenticate(request, |message| &message.from)?.from.unwrap_or_default();
         bootstrap::check_caller(&self.parts.context, &from).await;
-        let refusal = self.peers().check_disk(&from).err();
+        let refusal = self.peers().check_member(&from).err();
         Ok(Response::new(HelloReply { from: Some(self.peers().me()), refusal }))
     }
 

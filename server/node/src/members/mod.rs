@@ -17,7 +17,6 @@ use disk_replacement::run_with_lock;
 use futures_util::FutureExt as _;
 use lost_disks::LostDisks;
 use parking_lot::Mutex;
-use prost::Message as _;
 use quipu_formats::peer::catalog_reply::Outcome;
 use quipu_formats::peer::refusal::Reason;
 use quipu_formats::peer::{CatalogReply, Introduction, Joined, Refusal, propose_reply};
@@ -26,7 +25,7 @@ use quipu_formats::stored::catalog_command::Command;
 use quipu_protocol::transport::CertifiedNode;
 use quipu_protocol::v1::WaitingNode;
 use quipu_protocol::v1::waiting_node::Need;
-use quipu_protocol::{ClusterId, Incarnation, NodeId};
+use quipu_protocol::{ClusterId, Incarnation, NodeId, lossless};
 use quipu_raft::group::ProposeError;
 use quipu_raft::peers::{check_starts, refusal};
 use quipu_state::catalog::{self, Catalog};
@@ -77,6 +76,10 @@ impl Members {
                     self.context.progress().fail(fatal);
                     return;
                 }
+                Ok(Outcome::Refusal(refusal)) if refusal.reason() == Reason::UnsupportedLevel => {
+                    self.context.progress().fail(Fatal::OtherRelease { reason: refusal.message });
+                    return;
+                }
                 // The cluster does not exist in the catalog yet, or the catalog has no leader.
                 Ok(_) | Err(_) => self.context.clock().sleep(REGISTER_RETRY_DELAY).await,
             }
@@ -120,7 +123,7 @@ impl Members {
             return Ok(CatalogReply { version: 0, outcome: Some(Outcome::Refusal(refusal)) });
         }
         // The lock is held until the outcome is known, even if the caller stops waiting before.
-        let encoded = catalog::encode(self.context.peers().clock().stamp().at, change.clone());
+        let encoded = self.catalog.encode(change.clone());
         let (task, reply) = run_with_lock(replacing, async move { propose(&catalog, encoded).await });
         self.context.spawn("replacement", task);
         // The task is dropped when the node ends.
@@ -242,11 +245,13 @@ fn decode_command(encoded: Bytes, certified: Option<CertifiedNode>) -> Result<Op
         return Ok(None);
     }
     let malformed = |why: &str| refusal(Reason::Malformed, why);
-    let decoded = stored::CatalogCommand::decode(encoded).map_err(|_| malformed("the command cannot be read"))?;
-    let command = decoded.command.ok_or_else(|| malformed("a command of a newer version"))?;
+    // The leader encodes the command again, and must not drop a field on the way.
+    let decoded: stored::CatalogCommand =
+        lossless::decode(encoded).map_err(|error| malformed(&format!("the command cannot be read: {error}")))?;
+    let command = decoded.command.ok_or_else(|| malformed("the command has no kind"))?;
     match &command {
         Command::ChangeAccess(access) if access.change.is_none() => {
-            return Err(malformed("a change of access of a newer version"));
+            return Err(malformed("the change of access has no kind"));
         }
         // Anybody could otherwise plant a user while the cluster still accepts plaintext.
         Command::ChangeAccess(_) if certified.is_none() => {

@@ -219,7 +219,8 @@ impl Reconciler {
             return;
         }
         let cluster = quipu_protocol::ClusterId::new(identity.cluster_id);
-        if let Err(error) = self.catalog.change(catalog::bootstrap(cluster, identity.founders)).await {
+        let level = self.context.level().supported().max;
+        if let Err(error) = self.catalog.change(catalog::bootstrap_at(level, cluster, identity.founders)).await {
             tracing::warn!(%error, "cannot register the founders in the catalog");
         }
     }

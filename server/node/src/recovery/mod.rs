@@ -45,7 +45,7 @@ use std::time::Duration;
 use futures_util::future::{join_all, try_join_all};
 use quipu_formats::stored;
 use quipu_protocol::environment::Environment;
-use quipu_protocol::{ClusterId, LogId, NodeAddress, NodeId, ReplicaId, Term};
+use quipu_protocol::{ClusterId, ClusterLevel, LogId, NodeAddress, NodeId, ReplicaId, Term};
 use quipu_raft::machine::Shared;
 use quipu_raft::{group, log_store, types};
 use quipu_state::catalog::{Catalog, GroupKind, Origin};
@@ -153,7 +153,7 @@ pub async fn recover(
     kv: impl FnOnce() -> Result<Arc<dyn Kv>, KvError>,
     mode: RecoveryMode,
 ) -> Result<Recovered, RecoveryError> {
-    let identity = identity::read(&*disk).map_err(NodeStartError::from)?;
+    let identity = identity::read(&*disk, environment.levels).map_err(NodeStartError::from)?;
     let identity = identity.filter(|identity| identity.cluster_id != 0).ok_or(RecoveryError::NoCluster)?;
     let recovery = Recovery::new(NodeContext::open(config, environment, disk, kv)?);
     let running = if mode == RecoveryMode::DryRun { None } else { recovery.running_peer().await };
@@ -208,7 +208,7 @@ impl Recovery {
         if !self.is_intact(key) {
             return Err(RecoveryError::NoCatalog);
         }
-        let mut catalog = Shared::last_state(Catalog::default(), self.context.journal(), key).await?;
+        let mut catalog = Shared::last_state(self.context.blank_catalog(), self.context.journal(), key).await?;
         if catalog.has_removed(here, self.context.disk_incarnation()) {
             return Err(RecoveryError::Removed { node: here });
         }
@@ -232,6 +232,10 @@ impl Recovery {
             RecoveryMode::IfComplete | RecoveryMode::EvenIfIncomplete => {}
         }
 
+        // Each of the directory, its catalog and its logs may have been the first to get a higher level.
+        let level = *self.context.level().reached().borrow();
+        self.context.store_level(level).map_err(NodeStartError::from)?;
+        catalog.begin_at_level(level).map_err(io::Error::other)?;
         let cluster = self.leave_cluster(&catalog)?;
         let now = self.context.clock().wall();
         let origin = match catalog.origins().last() {
@@ -303,7 +307,8 @@ impl Recovery {
             let replicas = self.context.journal().replicas_of(group);
             let former = replicas.into_iter().rfind(|other| *other != key && self.is_intact(*other));
             if let Some(former) = former {
-                let former = Shared::last_state(GroupCoordinator::default(), self.context.journal(), former).await?;
+                let blank = GroupCoordinator::default().on(self.context.level().clone());
+                let former = Shared::last_state(blank, self.context.journal(), former).await?;
                 state.inherit(former, |log| origin.survived(log).end);
             }
             Shared::replace_state(&state, self.context.journal(), key, self.context.config().node).await?;
@@ -318,7 +323,7 @@ impl Recovery {
             let mut writes = Vec::new();
             for log in batch.iter().filter(|log| log.survived.is_some()) {
                 let Some(key) = self.replica_here(catalog, log.id) else { continue };
-                writes.push(self.vote_alone(key, Some(command_for(log, origin))));
+                writes.push(self.vote_alone(key, Some(command_for(log, origin, catalog.level()))));
             }
             try_join_all(writes).await?;
         }
@@ -360,7 +365,7 @@ impl Recovery {
 }
 
 /// Returns the command that records the recovery in `log`.
-fn command_for(log: &LogCopy, origin: &Origin) -> types::Command {
+fn command_for(log: &LogCopy, origin: &Origin, level: ClusterLevel) -> types::Command {
     let mut ends = Vec::new();
     for other in &log.cursors_of {
         if let Some(survived) = origin.logs.get(other) {
@@ -370,7 +375,7 @@ fn command_for(log: &LogCopy, origin: &Origin) -> types::Command {
     // A start of 0 trims nothing.
     let start = if let Completeness::LacksRecords { before } = log.completeness { before.get() } else { 0 };
     let recovery = stored::RecoverLog { numbered_after: origin.numbered_after, ends, start };
-    recovery_command(origin.recovered_at, recovery)
+    recovery_command(origin.recovered_at, level, recovery)
 }
 
 #[cfg(test)]

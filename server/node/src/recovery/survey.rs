@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
-use quipu_protocol::{LogId, LogName, Offset, Writers};
+use quipu_protocol::{LogId, LogName, Offset};
 use quipu_raft::group::Membership;
 use quipu_raft::machine::{Machine as _, Shared};
 use quipu_state::catalog::{Catalog, CatalogLog, StoreId, Survived};
@@ -113,7 +113,7 @@ impl Recovery {
                 copy(Completeness::Resyncing, None)
             });
         }
-        let machine = LogMachine::with_exclusive(log.config.writers == Writers::Exclusive);
+        let machine = self.context.blank_log(log);
         let end = |state: &LogMachine| Offset::new(state.reach());
         let kv = Arc::clone(self.context.kv());
         let replayed = Shared::replay_all(machine, self.context.journal(), kv, key, end).await;

@@ -34,7 +34,7 @@ impl Replicas {
         let journal = self.context.journal().clone();
         let kv = Arc::clone(self.context.kv());
         let clock = self.context.peers().clock().clone();
-        match LogView::load(key, &log.config, journal, kv, clock, self.archives.access()).await {
+        match LogView::load(key, self.context.blank_log(log), journal, kv, clock, self.archives.access()).await {
             Ok(view) => Some(view),
             Err(error) => {
                 tracing::debug!(%key, %error, "cannot load the state of a sleeping replica");

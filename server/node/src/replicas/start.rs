@@ -10,7 +10,7 @@ use quipu_raft::group::{self, Group, StartError, StopReason};
 use quipu_raft::machine::{Machine, Shared};
 use quipu_state::catalog::{Catalog, CatalogLog, GroupKind, Place};
 use quipu_state::coordinator::CoordinatorReplica;
-use quipu_state::log::{IssuedProducers, LogMachine, LogOptions, LogReplica, ProducerBounds};
+use quipu_state::log::{IssuedProducers, LogOptions, LogReplica, ProducerBounds};
 use quipu_storage::journal::{Journal, ReplicaKey};
 
 use super::{Cause, Replicas};
@@ -30,7 +30,7 @@ impl Replicas {
             let Some(log) = self.catalog.log(key.group) else { continue };
             let is_assigned = log.replica_on(self.context.config().node) == Some(key.replica);
             if is_assigned && log.kind != GroupKind::Coordinator && journal.damage(key).is_none() {
-                replicas.push((key, LogMachine::with_exclusive(log.config.writers == Writers::Exclusive)));
+                replicas.push((key, self.context.blank_log(&log)));
             }
         }
         let logs = Shared::reapply_together(replicas, journal, self.context.kv()).await;
@@ -155,8 +155,9 @@ impl Replicas {
         // The starts are boxed, because their futures are large and this future lives as long as the replica.
         if log.kind == GroupKind::Coordinator {
             let stamps = self.context.peers().clock().clone();
-            let replica =
-                Box::pin(CoordinatorReplica::start(self.context.resources(key), catalog.clone(), stamps)).await?;
+            let level = self.context.level().clone();
+            let resources = self.context.resources(key);
+            let replica = Box::pin(CoordinatorReplica::start(resources, catalog.clone(), stamps, level)).await?;
             self.leadership.watch_leaders(replica.group(), None);
             self.publish(replica.group(), RunState::Coordinator(replica.clone()));
             role.take(replica.group()).await;
@@ -223,6 +224,7 @@ impl Replicas {
             archives: self.archives.access(),
             exclusive: log.config.writers == Writers::Exclusive,
             clock: Some(self.context.peers().clock().clone()),
+            level: self.context.level().clone(),
             issued_producers: Some(issued_producers),
             rounds: Some(self.rounds.clone()),
             peer_space: Some(self.context.peers().space().clone()),

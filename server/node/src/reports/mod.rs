@@ -142,8 +142,9 @@ impl Reports {
         let mut lost = Vec::new();
         let mut waiting_nodes = Vec::new();
         for (node, address, report) in join_all(calls).await {
-            let down = v1::NodeStatus { state: NodeState::Down.into(), ..v1::NodeStatus::default() };
-            nodes.push(v1::NodeStatus { id: node.get(), address, ..report.status.unwrap_or(down) });
+            let registered = self.registered_status(node);
+            let upgraded_at = registered.upgraded_at;
+            nodes.push(v1::NodeStatus { id: node.get(), address, upgraded_at, ..report.status.unwrap_or(registered) });
             lost.push(report.lost.unwrap_or_default());
             waiting_nodes.extend(report.waiting_nodes);
         }
@@ -160,6 +161,7 @@ impl Reports {
         let leader = leader.filter(|_| is_catalog_replayed && !(has_no_majority && self.readiness.is_cut_off()));
         v1::StatusResponse {
             cluster_id: self.context.peers().cluster().map_or(0, ClusterId::get),
+            level: self.catalog.view(Catalog::level).unwrap_or_default().max(self.context.level().get()).get(),
             recovered_from,
             recovered_at,
             without_majority: Some(without_majority),
@@ -171,6 +173,19 @@ impl Reports {
             logs: logs as u64,
             catalog_leader: leader.map_or(0, |(_, node)| node.get()),
         }
+    }
+
+    /// Status of `node` if it is down: the build with which it has last started.
+    fn registered_status(&self, node: NodeId) -> v1::NodeStatus {
+        let mut status = v1::NodeStatus { state: NodeState::Down.into(), ..v1::NodeStatus::default() };
+        self.catalog.view(|catalog| {
+            if let Some(registered) = catalog.nodes().get(&node) {
+                status.version.clone_from(&registered.version);
+                status.supported_levels = Some(registered.supported_levels.into());
+                status.upgraded_at = registered.upgraded_at.get();
+            }
+        });
+        status
     }
 
     /// Merges the waiting nodes that the members have `reported`. Leaves out those whose wait has ended since: they

@@ -46,6 +46,8 @@ impl Reports {
         report.voters = groups.iter().filter_map(|group| self.voters_of(LogId::new(*group))).collect();
         let mut status = v1::NodeStatus {
             version: process.version.clone(),
+            supported_levels: Some(self.context.level().supported().into()),
+            level: self.context.level().get().get(),
             journal: Some(self.journal_counters()),
             cpu_micros: (process.cpu_micros)(),
             services: Some((process.services)()),

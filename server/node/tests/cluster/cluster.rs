@@ -12,7 +12,7 @@ use quipu_node::{NodeStartError, Recovered, RecoveryError, RecoveryMode, recover
 use quipu_protocol::batch::{BatchBuilder, Compression, Record};
 use quipu_protocol::environment::{Environment, Task};
 use quipu_protocol::v1::{self, NodeStatus};
-use quipu_protocol::{LogName, NodeId, Offset, OffsetRange, ReplicaId, Timestamp, transport};
+use quipu_protocol::{LogName, NodeId, Offset, OffsetRange, ReplicaId, SupportedLevels, Timestamp, transport};
 use quipu_raft::GroupOptions;
 use quipu_raft::group::{GroupStatus, Role};
 use quipu_state::LogReplica;
@@ -45,6 +45,8 @@ pub(crate) struct Cluster {
 struct Node {
     /// Number with which it is started.
     number: u64,
+    /// The levels of the build with which it is started.
+    levels: SupportedLevels,
     clock: Arc<TestClock>,
     tasks: Arc<Freezer>,
     disk: Arc<MemoryDisk>,
@@ -70,7 +72,17 @@ impl Node {
         let kv = Arc::new(MemoryKv::new());
         let (keeps_states, hides_states) = (Arc::default(), Arc::default());
         let tasks = Arc::new(Freezer::new(Arc::clone(&environment.tasks)));
-        Self { number, clock, tasks, disk, kv, keeps_states, hides_states, running: None }
+        Self {
+            number,
+            levels: SupportedLevels::RELEASED,
+            clock,
+            tasks,
+            disk,
+            kv,
+            keeps_states,
+            hides_states,
+            running: None,
+        }
     }
 }
 
@@ -241,7 +253,7 @@ impl Cluster {
         let clock = self.nodes[&id].clock.clone();
         let network = Arc::new(self.wires.on(&address(id)));
         let tasks = self.nodes[&id].tasks.clone();
-        Environment { clock, tasks, network, ..self.environment.clone() }
+        Environment { clock, tasks, network, levels: self.nodes[&id].levels, ..self.environment.clone() }
     }
 
     fn storage(&self, id: u64) -> (Arc<dyn Disk>, Arc<dyn Kv>) {
@@ -282,6 +294,11 @@ impl Cluster {
         );
         self.nodes.get_mut(&id).expect("a node").running = Some(Running { node, _server: server });
         Ok(())
+    }
+
+    /// Gives the node a build with these `levels`, from its next start on.
+    pub(crate) fn install(&mut self, id: u64, levels: SupportedLevels) {
+        self.nodes.get_mut(&id).expect("a node").levels = levels;
     }
 
     /// Kills the node. Data that it has written stays.

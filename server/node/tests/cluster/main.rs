@@ -23,3 +23,4 @@ mod space;
 mod staleness;
 mod transactions;
 mod unreliable;
+mod upgrades;

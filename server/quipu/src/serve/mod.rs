@@ -145,6 +145,8 @@ async fn serve(
     let mut signals = Signals::listen()?;
     system::raise_descriptor_limit();
     let mut outside = system::environment(&directory, config.settings(), quipu_rocksdb::OPEN)?;
+    // No certificate is made and nothing is deleted in a directory that the node would refuse.
+    quipu_storage::identity::read(&*outside.disk, outside.environment.levels)?;
     let rejoins = config.settings().rejoin_after_removal == 1;
     if rejoins {
         let failed = |error| format!("cannot delete the data of a removed node in {}: {error}", directory.display());
@@ -156,9 +158,6 @@ async fn serve(
     let store = config.store().map(|location| location.create(crate::cloud::open, &environment));
     outside.store = store.transpose().map_err(quipu_server::StartError::Store)?;
     if let Some(own) = &own {
-        // Reading the identity first ensures that no certificates are written into a directory that the node would
-        // refuse.
-        quipu_storage::identity::read(&*outside.disk)?;
         own_certificates::make(own, config.advertised(), &environment)?;
     }
     let console = console::config(&config, site);

@@ -50,7 +50,7 @@ pub(super) fn empty_if_removed(directory: &Path) -> io::Result<()> {
 /// Returns a text that identifies the data in `directory`; `None` if it has no identity.
 fn name_of_data(directory: &Path) -> io::Result<Option<String>> {
     let Some(content) = unless_missing(fs::read(directory.join(IDENTITY_FILE)))? else { return Ok(None) };
-    let identity = identity::decode(&content).map_err(io::Error::other)?;
+    let identity = identity::decode(&content, quipu_sdk::system::supported_levels()).map_err(io::Error::other)?;
     Ok(Some(format!(
         "node {}, cluster {:x}, incarnation {:x}\n",
         identity.node, identity.cluster_id, identity.incarnation

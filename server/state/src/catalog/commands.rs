@@ -1,16 +1,32 @@
 //! Constructors of the catalog's commands.
 
 use bytes::Bytes;
-use prost::Message;
 use quipu_formats::stored::catalog_command::Command;
 use quipu_formats::{peer, stored};
 use quipu_protocol::v1::NodePhase;
-use quipu_protocol::{ClusterId, LogAlteration, LogConfig, LogId, LogName, NodeId, ReplicaId, Timestamp, UserName};
-use quipu_raft::machine::RULES;
+use quipu_protocol::{
+    ClusterId, ClusterLevel, LogAlteration, LogConfig, LogId, LogName, NodeId, ReplicaId, Timestamp, UserName,
+};
+use quipu_raft::machine::encode_command;
 
-/// Bootstraps the cluster. Only the first such command has an effect.
+/// Bootstraps a cluster of the first level. Only the first such command has an effect.
 pub fn bootstrap(cluster: ClusterId, founders: Vec<stored::Node>) -> Command {
-    Command::BootstrapCluster(stored::BootstrapCluster { cluster_id: cluster.get(), nodes: founders })
+    bootstrap_at(ClusterLevel::FIRST, cluster, founders)
+}
+
+/// Like [`bootstrap`], for a cluster of `level`.
+pub fn bootstrap_at(level: ClusterLevel, cluster: ClusterId, founders: Vec<stored::Node>) -> Command {
+    Command::BootstrapCluster(stored::BootstrapCluster {
+        cluster_id: cluster.get(),
+        nodes: founders,
+        level: level.get(),
+    })
+}
+
+/// Raises the cluster's level. `running` has an introduction of each node.
+pub fn raise_level<'a>(level: ClusterLevel, running: impl IntoIterator<Item = &'a peer::Introduction>) -> Command {
+    let starts = running.into_iter().map(|from| stored::NodeStart { node: from.node, boot: from.boot }).collect();
+    Command::RaiseLevel(stored::RaiseLevel { level: level.get(), release: level.first_release().to_owned(), starts })
 }
 
 /// Registers the start of a node, with its disk and its address.
@@ -25,6 +41,8 @@ pub fn register(from: &peer::Introduction) -> Command {
         kafka_endpoints: from.kafka_endpoints.clone(),
         replaces_disk: false,
         follows_removal: from.follows_removal,
+        version: from.version.clone(),
+        supported_levels: from.supported_levels,
     })
 }
 
@@ -156,7 +174,12 @@ pub fn finish_move(log: LogId, revision: u64) -> Command {
     Command::FinishMove(stored::MoveRevision { log: log.get(), revision })
 }
 
-/// Encodes a command with the time of the proposing leader's clock.
+/// Encodes a command of the first level, with the time of the proposing leader's clock.
 pub fn encode(stamp: Timestamp, command: Command) -> Bytes {
-    stored::CatalogCommand { stamp: stamp.get(), command: Some(command), rules: RULES }.encode_to_vec().into()
+    encode_at(ClusterLevel::FIRST, stamp, command)
+}
+
+/// Like [`encode`], for a leader whose node has `level`.
+pub fn encode_at(level: ClusterLevel, stamp: Timestamp, command: Command) -> Bytes {
+    encode_command(&stored::CatalogCommand { stamp: stamp.get(), level: level.get(), command: Some(command) }).body()
 }

@@ -14,6 +14,7 @@
 //!   Reassign ──▶ the nodes to which the planner moves a log
 //!   ChangeNode, FinishDrain ──▶ nodes that are drained or removed, and the voters
 //!   ChangePolicy, SetDead, SetBalancing, PreferLeader ──▶ what the planner does by itself
+//!   RaiseLevel ──▶ the level of the cluster
 //!   ChangeAccess ──▶ users, permissions, revoked keys, join tokens
 //! ```
 //!
@@ -29,9 +30,9 @@ mod state;
 
 pub use access::{AccessRules, Actor, JoinToken, PermissionSet, Rights, User};
 pub use commands::{
-    add_two_replicas, allocate_producers, alter_log, begin_move, bootstrap, cancel_move, change_node,
-    create_coordinators, create_log, create_log_of, delete_log, encode, finish_drain, finish_move, move_by_operator,
-    reassign, reassignment_step, register, replace_replica,
+    add_two_replicas, allocate_producers, alter_log, begin_move, bootstrap, bootstrap_at, cancel_move, change_node,
+    create_coordinators, create_log, create_log_of, delete_log, encode, encode_at, finish_drain, finish_move,
+    move_by_operator, raise_level, reassign, reassignment_step, register, replace_replica,
 };
 pub use state::{Ancestry, LeaderEpoch};
 pub use state::{Catalog, CatalogLog, CatalogNode, GroupKind, Move, Origin, Place, Policy, Survived, Topic, Zone};

@@ -9,7 +9,7 @@ use quipu_formats::stored;
 use quipu_formats::stored::coordinator_command::Command;
 use quipu_protocol::{Term, Timestamp};
 use quipu_raft::clocks::Stamp;
-use quipu_raft::machine::{CompactionPoint, Machine, MachineError, check_rules};
+use quipu_raft::machine::{CompactionPoint, Machine, MachineError};
 use quipu_storage::journal::EntryId;
 
 use super::readers::parse_name;
@@ -19,25 +19,25 @@ use super::{COMPACTION_POINT, CoordinatorAnswer, GroupCoordinator, Owner, Refuse
 /// counters from overflowing.
 const MAX_NUMBERED_AFTER: u64 = 1 << 53;
 
+/// Names of messages in errors.
+const COMMAND: &str = "a command to a coordinator";
+const SNAPSHOT: &str = "a coordinator's snapshot";
+
 impl Machine for GroupCoordinator {
     type Reply = CoordinatorAnswer;
 
     const COMPACTION_POINT: CompactionPoint = COMPACTION_POINT;
 
     fn blank(&self) -> Self {
-        Self::default()
+        Self { level: self.level.blank(), ..Self::default() }
     }
 
     fn apply(&mut self, id: EntryId, command: &Bytes) -> Result<CoordinatorAnswer, MachineError> {
-        let unreadable =
-            |reason: String| MachineError::new("a command to a coordinator", format!("entry {id:?}: {reason}"));
-        let entry =
-            stored::CoordinatorCommand::decode(command.clone()).map_err(|error| unreadable(error.to_string()))?;
-        check_rules("a command to a coordinator", entry.rules)?;
+        let entry = self.level.decode(COMMAND, command, stored::CoordinatorCommand::decode)?;
         self.time.advance(Stamp { at: Timestamp::new(entry.stamp), steady_ms: entry.steady_ms });
         self.number_after(entry.numbered_after.min(MAX_NUMBERED_AFTER));
         let Some(command) = entry.command else {
-            return Err(unreadable("its kind is unknown to this version: upgrade this node".to_owned()));
+            return Err(MachineError::new(COMMAND, format!("entry {id:?} has no kind")));
         };
         let outcome = self.execute(command, id.term);
         Ok(outcome.unwrap_or_else(CoordinatorAnswer::Refused))
@@ -48,7 +48,9 @@ impl Machine for GroupCoordinator {
     }
 
     fn install(&mut self, snapshot: &Bytes) -> Result<(), MachineError> {
-        *self = Self::from_snapshot(snapshot).map_err(|error| MachineError::new("a coordinator's snapshot", error))?;
+        let mut level = self.level.blank();
+        let snapshot = level.decode(SNAPSHOT, snapshot, stored::GroupCoordinator::decode)?;
+        *self = Self::from_snapshot(snapshot, level).map_err(|error| MachineError::new(SNAPSHOT, error))?;
         Ok(())
     }
 }

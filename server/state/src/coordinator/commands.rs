@@ -1,13 +1,13 @@
 //! Constructors of a coordinator's commands.
 
 use bytes::Bytes;
-use prost::Message;
 use quipu_formats::stored;
 use quipu_formats::stored::consumer_group_command::Action;
 use quipu_formats::stored::coordinator_command::Command;
-use quipu_protocol::{Generation, LogId, LogPattern, MemberId, ReaderGroupName};
+use quipu_protocol::{ClusterLevel, Generation, LogId, LogPattern, MemberId, ReaderGroupName};
 use quipu_raft::clocks::Stamp;
-use quipu_raft::machine::RULES;
+use quipu_raft::machine::encode_command;
+use quipu_raft::types;
 
 use super::Owner;
 
@@ -125,16 +125,21 @@ fn assigned(logs: &[(LogId, Generation)]) -> Vec<stored::AssignedLog> {
     logs.iter().map(assigned).collect()
 }
 
-/// Encodes a command with the time of the proposing leader's clock.
+/// Encodes a command of the first level, with the time of the proposing leader's clock.
 pub fn encode(stamp: Stamp, command: Command) -> Bytes {
-    encode_after(0, stamp, command)
+    encode_after(0, ClusterLevel::FIRST, stamp, command).body()
 }
 
-/// Like [`encode`], but also tells the coordinator to issue only ids and generations above `numbered_after`. A restored
-/// cluster needs that to avoid the numbers of its original.
-pub(super) fn encode_after(numbered_after: u64, stamp: Stamp, command: Command) -> Bytes {
+/// Encodes a command of `level`. It also tells the coordinator to issue only ids and generations above
+/// `numbered_after`. A restored cluster needs that to avoid the numbers of its original.
+pub(super) fn encode_after(numbered_after: u64, level: ClusterLevel, stamp: Stamp, command: Command) -> types::Command {
     let Stamp { at, steady_ms } = stamp;
-    let command =
-        stored::CoordinatorCommand { stamp: at.get(), command: Some(command), rules: RULES, steady_ms, numbered_after };
-    command.encode_to_vec().into()
+    let command = Some(command);
+    encode_command(&stored::CoordinatorCommand {
+        stamp: at.get(),
+        level: level.get(),
+        steady_ms,
+        numbered_after,
+        command,
+    })
 }

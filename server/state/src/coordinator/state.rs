@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use prost::Message;
 use quipu_formats::stored;
 use quipu_protocol::{Generation, LogId, Offset, ReaderGroupName};
-use quipu_raft::machine::GroupTime;
+use quipu_raft::machine::{GroupLevel, GroupTime, NodeLevel};
 
 use super::consumers::ConsumerGroups;
 use super::readers::{InvalidReaderGroup, ReaderGroup, ReaderGroups};
@@ -20,6 +19,7 @@ const MAX_COUNTER: u64 = 1 << 62;
 /// A coordinator's state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupCoordinator {
+    pub(super) level: GroupLevel,
     pub(super) time: GroupTime,
     pub(super) readers: ReaderGroups,
     pub(super) sessions: WriterSessions,
@@ -30,8 +30,6 @@ pub struct GroupCoordinator {
 /// A defect in a snapshot of a coordinator.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum InvalidSnapshot {
-    #[error(transparent)]
-    Encoding(#[from] prost::DecodeError),
     #[error("its next {counter} is {number}, which no cluster comes to")]
     Counter { counter: &'static str, number: u64 },
     #[error(transparent)]
@@ -49,6 +47,12 @@ impl GroupCoordinator {
         coordinator
     }
 
+    /// Makes a new state that of a replica on the node with this level.
+    #[must_use]
+    pub fn on(self, node: NodeLevel) -> Self {
+        Self { level: GroupLevel::on(node), ..self }
+    }
+
     /// Makes all new generations, members, writer sessions and transactions get numbers above `last`.
     pub(super) fn number_after(&mut self, last: u64) {
         self.readers.number_after(last);
@@ -60,6 +64,7 @@ impl GroupCoordinator {
     /// Each offset is lowered to the `end` of its log.
     pub fn inherit(&mut self, former: Self, end: impl Fn(LogId) -> Offset) {
         self.transactions.inherit(former.transactions);
+        self.level = former.level;
         self.time = former.time;
         self.consumers = former.consumers.recovered(former.time.now(), end);
     }
@@ -83,6 +88,7 @@ impl GroupCoordinator {
         let (time, last_stamp) = self.time.snapshot();
         let (last_session, sessions) = self.sessions.snapshot();
         let snapshot = stored::GroupCoordinator {
+            level: self.level.get().get(),
             last_session,
             sessions,
             time,
@@ -96,11 +102,13 @@ impl GroupCoordinator {
             last_transaction: self.transactions.last_number,
             commits: self.transactions.commits,
         };
-        snapshot.encode_to_vec().into()
+        self.level.encode_snapshot(&snapshot)
     }
 
-    pub(super) fn from_snapshot(snapshot: &Bytes) -> Result<Self, InvalidSnapshot> {
-        let snapshot = stored::GroupCoordinator::decode(snapshot.clone())?;
+    pub(super) fn from_snapshot(
+        snapshot: stored::GroupCoordinator,
+        level: GroupLevel,
+    ) -> Result<Self, InvalidSnapshot> {
         let counters = [
             ("member", snapshot.next_member),
             ("generation", snapshot.generation),
@@ -117,6 +125,7 @@ impl GroupCoordinator {
         let transactions =
             TransactionalIds::from_stored(snapshot.transactional_ids, snapshot.last_transaction, snapshot.commits);
         Ok(Self {
+            level,
             time: GroupTime::from_snapshot(snapshot.time, snapshot.last_stamp),
             readers: ReaderGroups::from_stored(snapshot.groups, snapshot.next_member, generation)?,
             sessions: WriterSessions::from_snapshot(snapshot.last_session, &snapshot.sessions)?,

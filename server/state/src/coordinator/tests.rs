@@ -245,7 +245,7 @@ fn clock_jump_removes_no_group() {
     let command = Some(join(story.joining("audit"), &story.matched()));
     let stamp = story.now + 365 * EMPTY_GROUP_EXPIRY_MS;
     let joins =
-        quipu_formats::stored::CoordinatorCommand { stamp, steady_ms: 1_000, rules: 0, command, numbered_after: 0 };
+        quipu_formats::stored::CoordinatorCommand { stamp, steady_ms: 1_000, level: 1, command, numbered_after: 0 };
     let id = EntryId { term: Term::new(1), index: Index::new(3) };
     story.coordinator.apply(id, &prost::Message::encode_to_vec(&joins).into()).expect("it is understood");
     assert!(story.coordinator.reader_groups().contains_key(&name("billing")));

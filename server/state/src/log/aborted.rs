@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use prost::Message as _;
 use quipu_formats::stored::AbortedRow;
-use quipu_protocol::{Index, Offset};
+use quipu_protocol::{Index, Offset, lossless};
 use quipu_raft::machine::{MachineError, Row, row_key};
 use quipu_storage::journal::ReplicaKey;
 use quipu_storage::{Kv, Space};
@@ -86,7 +86,9 @@ impl Search {
                 return Err(missing(after).into());
             }
             for (_, value) in page {
-                let row = AbortedRow::decode(value).ok().filter(|row| (row.previous..row.marker).contains(&after));
+                let row = lossless::decode::<AbortedRow>(value)
+                    .ok()
+                    .filter(|row| (row.previous..row.marker).contains(&after));
                 let row = row.ok_or_else(|| missing(after))?;
                 if row.first_offset < self.offsets.end {
                     self.found.push(row);

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use quipu_formats::stored;
 use quipu_formats::stored::log_command::Command;
 use quipu_protocol::batch::Producer;
-use quipu_protocol::{ProducerId, Timestamp, WriterEpoch};
+use quipu_protocol::{ClusterLevel, ProducerId, Timestamp, WriterEpoch};
 use quipu_raft::clocks::{NodeClock, Stamp};
-use quipu_raft::machine::RULES;
+use quipu_raft::machine::{NodeLevel, encode_command};
 use quipu_raft::types;
 
 /// A view of the catalog that tells a log's leader which producer ids can have been issued. The leader puts these
@@ -37,12 +37,13 @@ impl IssuedProducers {
 #[derive(Clone)]
 pub(super) struct Commands {
     clock: NodeClock,
+    level: NodeLevel,
     issued: Option<IssuedProducers>,
 }
 
 impl Commands {
-    pub(super) fn new(clock: NodeClock, issued: Option<IssuedProducers>) -> Self {
-        Self { clock, issued }
+    pub(super) fn new(clock: NodeClock, level: NodeLevel, issued: Option<IssuedProducers>) -> Self {
+        Self { clock, level, issued }
     }
 
     /// Clock that stamps the commands.
@@ -59,12 +60,12 @@ impl Commands {
     /// writer epoch.
     pub(super) fn now_as_writer(&self, epoch: Option<WriterEpoch>, command: Command) -> types::Command {
         let writer_epoch = epoch.map(WriterEpoch::get);
-        types::Command::encode(&stored::LogCommand { writer_epoch, ..self.stamped(self.clock.stamp(), command) })
+        encode_command(&stored::LogCommand { writer_epoch, ..self.stamped(self.clock.stamp(), command) })
     }
 
     /// Encodes a command with the time `stamp` and the `trace` that it belongs to.
     pub(super) fn at(&self, stamp: Stamp, command: Command, trace: Bytes) -> types::Command {
-        types::Command::encode(&stored::LogCommand { trace, ..self.stamped(stamp, command) })
+        encode_command(&stored::LogCommand { trace, ..self.stamped(stamp, command) })
     }
 
     fn stamped(&self, stamp: Stamp, command: Command) -> stored::LogCommand {
@@ -74,7 +75,7 @@ impl Commands {
             stamp: stamp.at.get(),
             command: Some(command),
             trace: Bytes::new(),
-            rules: RULES,
+            level: self.level.get().get(),
             unissued_producer: issued.unissued.get(),
             steady_ms: stamp.steady_ms,
             next_producer: issued.next.get(),
@@ -83,10 +84,10 @@ impl Commands {
     }
 }
 
-/// First command of a log in a cluster that was recovered at `now`.
-pub fn recovery_command(now: Timestamp, recovery: stored::RecoverLog) -> types::Command {
+/// First command of a log in a cluster that was recovered at `now`, with `level`.
+pub fn recovery_command(now: Timestamp, level: ClusterLevel, recovery: stored::RecoverLog) -> types::Command {
     let command = Some(Command::Recover(recovery));
-    types::Command::encode(&stored::LogCommand { stamp: now.get(), command, rules: RULES, ..Default::default() })
+    encode_command(&stored::LogCommand { stamp: now.get(), command, level: level.get(), ..Default::default() })
 }
 
 /// Command that settles the outcome of the append that begins with `append`'s sequence.

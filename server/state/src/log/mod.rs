@@ -221,7 +221,7 @@ impl LogReplica {
         let kv = Arc::clone(&resources.kv);
         let environment = &resources.environment.clone();
         let clock = log.clock.clone().unwrap_or_else(|| NodeClock::alone(Arc::clone(&environment.clock)));
-        let machine = LogMachine::with_exclusive(log.exclusive);
+        let machine = LogMachine::with_exclusive(log.exclusive).on(log.level.clone());
         let group = Group::start(resources, machine).await?;
         let view = LogView {
             state: Arc::clone(group.state()),
@@ -230,7 +230,7 @@ impl LogReplica {
             clock: clock.clone(),
             archives: log.archives.clone(),
         };
-        let commands = Commands::new(clock, log.issued_producers.clone());
+        let commands = Commands::new(clock, log.level.clone(), log.issued_producers.clone());
         let queue = Arc::new(queue::AppendQueue::new(log));
         let traces = Traces::of(key, environment);
         let proposer = queue::Proposer {

@@ -15,7 +15,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use prost::Message;
 use quipu_formats::stored;
-use quipu_protocol::{Index, Offset, Term, Timestamp};
+use quipu_protocol::{Index, Offset, Term, Timestamp, lossless};
 use quipu_raft::machine::{MachineError, Row, row_key};
 use quipu_storage::journal::{EntryId, ReplicaKey};
 use quipu_storage::{Kv, KvError, Space};
@@ -75,7 +75,7 @@ impl OffsetRow {
         // The key begins with the 16 bytes of the replica's key, and ends with the base offset.
         let base = key.get(16..).and_then(|base| base.try_into().ok()).ok_or_else(|| refuse("bad key".to_owned()))?;
         let base = Offset::new(u64::from_be_bytes(base));
-        let row = stored::OffsetRow::decode(value).map_err(|error| refuse(error.to_string()))?;
+        let row: stored::OffsetRow = lossless::decode(value).map_err(|error| refuse(error.to_string()))?;
         if row.records == 0 || base.get().checked_add(row.records).is_none() {
             return Err(refuse(format!("{} records", row.records)));
         }

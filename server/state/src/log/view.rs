@@ -5,11 +5,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use prost::Message as _;
 use quipu_formats::stored;
 use quipu_protocol::batch::BatchHeader;
 use quipu_protocol::{
-    CheckpointId, DiskHold, LogConfig, Offset, OffsetRange, ReplicaId, RetentionDelay, Timestamp, Writers, v1,
+    CheckpointId, DiskHold, LogConfig, Offset, OffsetRange, ReplicaId, RetentionDelay, Timestamp, lossless, v1,
 };
 use quipu_raft::clocks::NodeClock;
 use quipu_raft::group::Membership;
@@ -50,16 +49,15 @@ pub struct AppendTime {
 }
 
 impl LogView {
-    /// Loads the view of a replica that does not run.
+    /// Loads the view of a replica that does not run. `machine` has applied nothing.
     pub async fn load(
         key: ReplicaKey,
-        config: &LogConfig,
+        machine: LogMachine,
         journal: Journal,
         kv: Arc<dyn Kv>,
         clock: NodeClock,
         archives: ArchiveAccess,
     ) -> io::Result<Self> {
-        let machine = LogMachine::with_exclusive(config.writers == Writers::Exclusive);
         let state = Shared::committed_state(machine, &journal, Arc::clone(&kv), key).await?;
         Ok(Self { state, journal, kv, clock, archives })
     }
@@ -308,7 +306,7 @@ impl LogView {
         let applied = self.applied().map(|id| id.index.get());
         if let Some(reported) = self.state.reported()
             && Some(reported.applied) > applied
-            && let Ok(state) = stored::LogState::decode(reported.chunk_owners)
+            && let Ok(state) = lossless::decode::<stored::LogState>(reported.chunk_owners)
             && let Ok(owners) = ChunkOwners::from_snapshot(state)
         {
             return owners;

@@ -146,10 +146,6 @@ fn encode(message: &str, log: &str, node: u64) -> Vec<u8> {
                 encoding::uint64::encode(tag, &node, &mut encoded);
                 continue;
             }
-            (Type::Uint32, "format_version") => {
-                encoding::uint32::encode(tag, &quipu_storage::identity::FORMAT_VERSION, &mut encoded);
-                continue;
-            }
             _ => continue,
         };
         encoding::bytes::encode(tag, &value, &mut encoded);

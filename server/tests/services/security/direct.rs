@@ -162,6 +162,7 @@ async fn every_call_without_the_permission_is_denied_and_audited() {
         rebalance RebalanceRequest {}
         change_log_filter ChangeLogFilterRequest {}
         create_cluster CreateClusterRequest {}
+        finalize_upgrade FinalizeUpgradeRequest {}
         inspect_logs InspectLogsRequest {}
         inspect_node InspectNodeRequest {}
         report_backup BackupReport {}

@@ -38,14 +38,19 @@ pub struct Introduction {
     /// Clusters from which its cluster was recovered.
     #[prost(uint64, repeated, tag = "12")]
     pub recovered_from: ::prost::alloc::vec::Vec<u64>,
-    /// Version of the formats of its build. Nodes with different ones refuse each other.
-    #[prost(uint32, tag = "13")]
-    pub format_version: u32,
+    /// The version of its build, and the levels that this supports.
+    #[prost(string, tag = "13")]
+    pub version: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "14")]
+    pub supported_levels: ::core::option::Option<::quipu_protocol::v1::SupportedLevels>,
+    /// Level of its data directory. It refuses peers whose builds end at a lower one.
+    #[prost(uint32, tag = "15")]
+    pub level: u32,
     /// Its listeners for Kafka's clients.
-    #[prost(message, repeated, tag = "14")]
+    #[prost(message, repeated, tag = "16")]
     pub kafka_endpoints: ::prost::alloc::vec::Vec<::quipu_protocol::v1::KafkaEndpoint>,
     /// The name that its configuration gives its cluster; empty for none. A new node ignores nodes with another one.
-    #[prost(string, tag = "15")]
+    #[prost(string, tag = "17")]
     pub cluster_name: ::prost::alloc::string::String,
 }
 /// One start of a data directory.
@@ -123,6 +128,9 @@ pub struct Joined {
     /// See Introduction.
     #[prost(uint64, repeated, tag = "4")]
     pub recovered_from: ::prost::alloc::vec::Vec<u64>,
+    /// Level of the cluster.
+    #[prost(uint32, tag = "5")]
+    pub level: u32,
 }
 /// Reason why a node rejects a request of another node. Nothing was changed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -177,6 +185,8 @@ pub mod refusal {
         NotResumed = 11,
         /// The answering node has no cluster yet. It may be a stranger that has taken over the address.
         NoCluster = 12,
+        /// The caller's build does not support the cluster's level.
+        UnsupportedLevel = 13,
     }
     impl Reason {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -198,6 +208,7 @@ pub mod refusal {
                 Self::LossNotConfirmed => "REASON_LOSS_NOT_CONFIRMED",
                 Self::NotResumed => "REASON_NOT_RESUMED",
                 Self::NoCluster => "REASON_NO_CLUSTER",
+                Self::UnsupportedLevel => "REASON_UNSUPPORTED_LEVEL",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -216,6 +227,7 @@ pub mod refusal {
                 "REASON_LOSS_NOT_CONFIRMED" => Some(Self::LossNotConfirmed),
                 "REASON_NOT_RESUMED" => Some(Self::NotResumed),
                 "REASON_NO_CLUSTER" => Some(Self::NoCluster),
+                "REASON_UNSUPPORTED_LEVEL" => Some(Self::UnsupportedLevel),
                 _ => None,
             }
         }
@@ -260,7 +272,7 @@ pub struct CatalogReply {
     pub version: u64,
     #[prost(
         oneof = "catalog_reply::Outcome",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13"
     )]
     pub outcome: ::core::option::Option<catalog_reply::Outcome>,
 }
@@ -294,6 +306,9 @@ pub mod catalog_reply {
         PlacementChanged(::quipu_protocol::v1::PlacementChanged),
         #[prost(message, tag = "12")]
         TopicChanged(::quipu_protocol::v1::TopicChanged),
+        /// Answer to a RaiseLevel command: false if the cluster had the level before.
+        #[prost(bool, tag = "13")]
+        LevelRaised(bool),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

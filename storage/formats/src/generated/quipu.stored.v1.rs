@@ -47,10 +47,9 @@ pub struct LogCommand {
     /// The proposing leader's wall clock, ms since 1970.
     #[prost(int64, tag = "1")]
     pub stamp: i64,
-    /// Version of the rules by which the command is applied. Any other version than
-    /// its own stops a replica.
+    /// The cluster's level, as far as the leader knew it. Every level is 1 if its field is not set.
     #[prost(uint32, tag = "2")]
-    pub rules: u32,
+    pub level: u32,
     /// Trace that the entry belongs to, and the span that proposed it, for spans of the
     /// replicas. Empty if the entry is not traced. Has no effect on the log.
     #[prost(bytes = "bytes", tag = "3")]
@@ -418,10 +417,10 @@ pub struct CatalogCommand {
     pub stamp: i64,
     /// See LogCommand.
     #[prost(uint32, tag = "2")]
-    pub rules: u32,
+    pub level: u32,
     #[prost(
         oneof = "catalog_command::Command",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27"
     )]
     pub command: ::core::option::Option<catalog_command::Command>,
 }
@@ -478,6 +477,8 @@ pub mod catalog_command {
         SetOwner(super::SetOwner),
         #[prost(message, tag = "26")]
         SetStore(super::SetStore),
+        #[prost(message, tag = "27")]
+        RaiseLevel(super::RaiseLevel),
     }
 }
 /// First command of the catalog, with the nodes that bootstrapped the cluster. Each
@@ -488,6 +489,9 @@ pub struct BootstrapCluster {
     pub cluster_id: u64,
     #[prost(message, repeated, tag = "2")]
     pub nodes: ::prost::alloc::vec::Vec<Node>,
+    /// The highest level of the founders' builds.
+    #[prost(uint32, tag = "3")]
+    pub level: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Node {
@@ -525,6 +529,35 @@ pub struct Node {
     /// Its listeners for Kafka's clients.
     #[prost(message, repeated, tag = "13")]
     pub kafka_endpoints: ::prost::alloc::vec::Vec<::quipu_protocol::v1::KafkaEndpoint>,
+    /// The build of its last registered start.
+    #[prost(string, tag = "14")]
+    pub version: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "15")]
+    pub supported_levels: ::core::option::Option<::quipu_protocol::v1::SupportedLevels>,
+    /// Stamp of the first start with the highest level of that build, ms since 1970.
+    #[prost(int64, tag = "16")]
+    pub upgraded_at: i64,
+}
+/// Finalizes an upgrade. Refused unless every node is in `starts` with its last registered start, whose
+/// build supports the level.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RaiseLevel {
+    #[prost(uint32, tag = "1")]
+    pub level: u32,
+    /// Version of the first release that supports the level, for the message of an older one.
+    #[prost(string, tag = "2")]
+    pub release: ::prost::alloc::string::String,
+    /// The starts that the proposer has found running.
+    #[prost(message, repeated, tag = "3")]
+    pub starts: ::prost::alloc::vec::Vec<NodeStart>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodeStart {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    /// See Node.
+    #[prost(uint64, tag = "2")]
+    pub boot: u64,
 }
 /// A node that was removed, and the incarnations of its disks, which are never accepted again.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -688,6 +721,11 @@ pub struct RegisterNode {
     /// See quipu.peer.v1.Introduction.
     #[prost(bool, tag = "9")]
     pub follows_removal: bool,
+    /// Its build. Unset if another node registers the disk on its behalf.
+    #[prost(string, tag = "10")]
+    pub version: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "11")]
+    pub supported_levels: ::core::option::Option<::quipu_protocol::v1::SupportedLevels>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateLog {
@@ -798,6 +836,9 @@ pub struct Catalog {
     /// Lowest leader epoch of a new log.
     #[prost(int32, tag = "22")]
     pub min_leader_epoch: i32,
+    /// Level of the cluster.
+    #[prost(uint32, tag = "23")]
+    pub level: u32,
 }
 /// A cluster from which another one was recovered.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -941,6 +982,9 @@ pub struct LogState {
     /// End of the records that came from a backup; 0 if the log was not restored.
     #[prost(uint64, tag = "28")]
     pub restored_end: u64,
+    /// Highest level of all commands so far. It selects the rules by which commands are applied.
+    #[prost(uint32, tag = "29")]
+    pub level: u32,
 }
 /// A named position in a log's state.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -998,19 +1042,16 @@ pub struct TimeBlock {
 /// its rows, and one in the journal, at its compaction point.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MachineState {
-    /// Version of the layout of `snapshot` and of the rows. Newer versions are rejected.
-    #[prost(uint32, tag = "1")]
-    pub version: u32,
-    #[prost(message, optional, tag = "2")]
+    #[prost(message, optional, tag = "1")]
     pub applied: ::core::option::Option<EntryId>,
     /// Membership after that entry.
-    #[prost(message, optional, tag = "3")]
+    #[prost(message, optional, tag = "2")]
     pub membership: ::core::option::Option<Membership>,
     /// Entry that set the membership; unset if none has.
-    #[prost(message, optional, tag = "4")]
+    #[prost(message, optional, tag = "3")]
     pub membership_set_at: ::core::option::Option<EntryId>,
     /// A LogState, a Catalog or a GroupCoordinator.
-    #[prost(bytes = "bytes", tag = "5")]
+    #[prost(bytes = "bytes", tag = "4")]
     pub snapshot: ::prost::bytes::Bytes,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1152,49 +1193,52 @@ pub struct OffsetRow {
 /// Cluster, node and disk to which a data directory belongs.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Identity {
-    /// Format version of the data directory as a whole.
+    /// Level of the data directory: that of the cluster, as far as the node knows it.
     #[prost(uint32, tag = "1")]
-    pub version: u32,
-    #[prost(uint64, tag = "2")]
-    pub node: u64,
+    pub level: u32,
+    /// See RaiseLevel.
+    #[prost(string, tag = "2")]
+    pub release: ::prost::alloc::string::String,
     #[prost(uint64, tag = "3")]
-    pub incarnation: u64,
+    pub node: u64,
     #[prost(uint64, tag = "4")]
+    pub incarnation: u64,
+    #[prost(uint64, tag = "5")]
     pub boot_count: u64,
     /// 0 until the node has bootstrapped or joined a cluster.
-    #[prost(uint64, tag = "5")]
+    #[prost(uint64, tag = "6")]
     pub cluster_id: u64,
     /// Nodes that bootstrapped the cluster, if this node is one of them and still has the
     /// same disk; empty otherwise.
-    #[prost(message, repeated, tag = "6")]
+    #[prost(message, repeated, tag = "7")]
     pub founders: ::prost::alloc::vec::Vec<Node>,
     /// This node's replica of the catalog; 0 until known.
-    #[prost(uint64, tag = "7")]
+    #[prost(uint64, tag = "8")]
     pub catalog_replica: u64,
     /// Last known peers, so that the node finds its cluster without flags.
-    #[prost(message, repeated, tag = "8")]
+    #[prost(message, repeated, tag = "9")]
     pub peers: ::prost::alloc::vec::Vec<NodeAddress>,
     /// Last commit of the journal when this node last started. A journal that ends before it
     /// is an old copy.
-    #[prost(uint64, tag = "9")]
+    #[prost(uint64, tag = "10")]
     pub journal_commit: u64,
     /// The last starts, this one included, oldest first.
-    #[prost(message, repeated, tag = "10")]
+    #[prost(message, repeated, tag = "11")]
     pub starts: ::prost::alloc::vec::Vec<DiskStart>,
     /// Clusters from which this node's cluster was recovered, oldest first.
-    #[prost(uint64, repeated, tag = "11")]
+    #[prost(uint64, repeated, tag = "12")]
     pub recovered_from: ::prost::alloc::vec::Vec<u64>,
     /// Cluster that the journal's files name, if a recovery has changed cluster_id; else 0.
-    #[prost(uint64, tag = "12")]
+    #[prost(uint64, tag = "13")]
     pub journal_cluster_id: u64,
     /// True from the first write of a recovery until its last one. No node starts meanwhile.
-    #[prost(bool, tag = "13")]
+    #[prost(bool, tag = "14")]
     pub is_recovering: bool,
     /// True from a start of the node until its shutdown. A start that finds it set follows a crash.
-    #[prost(bool, tag = "14")]
+    #[prost(bool, tag = "15")]
     pub is_running: bool,
     /// Time of the last start after a crash, ms since 1970; 0 if the node has shut down since.
-    #[prost(int64, tag = "15")]
+    #[prost(int64, tag = "16")]
     pub restarted_after_crash_at: i64,
 }
 /// A node and its address, `host:port`.
@@ -1226,7 +1270,7 @@ pub struct CoordinatorCommand {
     pub stamp: i64,
     /// See LogCommand.
     #[prost(uint32, tag = "2")]
-    pub rules: u32,
+    pub level: u32,
     /// See LogCommand.
     #[prost(uint64, tag = "3")]
     pub steady_ms: u64,
@@ -1460,6 +1504,9 @@ pub struct GroupCoordinator {
     /// The transactions with pending offsets in its consumer groups.
     #[prost(message, optional, tag = "12")]
     pub offset_transactions: ::core::option::Option<Participant>,
+    /// Highest level of all commands so far. It selects the rules by which commands are applied.
+    #[prost(uint32, tag = "13")]
+    pub level: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReaderGroup {
@@ -2203,6 +2250,9 @@ pub struct ImportCluster {
     pub access: ::core::option::Option<AccessRules>,
     #[prost(message, repeated, tag = "3")]
     pub topic_defaults: ::prost::alloc::vec::Vec<::quipu_protocol::v1::TopicProperty>,
+    /// Level of the original. A cluster with a lower one refuses the import.
+    #[prost(uint32, tag = "4")]
+    pub level: u32,
 }
 #[derive(PartialOrd, Ord)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -37,7 +37,7 @@ use crate::peers::framing::readings::Readings;
 use crate::peers::framing::{StreamKind, bundles, convert};
 use crate::peers::heartbeats::HeartbeatReceiver;
 use crate::peers::stream_end::StreamEnd;
-use crate::peers::{DiskReports, Peers, check_format, refusal};
+use crate::peers::{DiskReports, Peers, refusal};
 
 /// Serves one stream until it ends, or until this node ends all of them. With TLS, `certified` is the
 /// node in the peer's certificate.
@@ -101,10 +101,9 @@ async fn serve_stream(
     }
 }
 
-/// Checks the certificate, the formats, the cluster and the disk of a peer.
+/// Checks the certificate, the cluster, the build and the disk of a peer.
 fn admit(peers: &Peers, certified: Option<CertifiedNode>, from: &peer::Introduction) -> Result<DiskReports, Refusal> {
     check_certificate(certified, from)?;
-    check_format(from)?;
     peers.admit(from)
 }
 

@@ -1,7 +1,7 @@
 //! Applies commands to the catalog.
 //!
 //! A command either takes full effect, or is refused in its reply and changes nothing. Only a
-//! command of a newer version stops the replica.
+//! command that this build cannot read stops the replica.
 
 use std::sync::Arc;
 
@@ -11,12 +11,16 @@ use quipu_formats::peer::CatalogReply;
 use quipu_formats::stored;
 use quipu_formats::stored::catalog_command::Command;
 use quipu_protocol::{ApiError, Timestamp, v1};
-use quipu_raft::machine::{CompactionPoint, Machine, MachineError, check_rules};
+use quipu_raft::machine::{CompactionPoint, Machine, MachineError};
 use quipu_storage::journal::EntryId;
 
 use super::Outcome;
 use crate::catalog::changes::Affected;
 use crate::catalog::{Actor, COMPACTION_POINT, Catalog};
+
+/// Names of messages in errors.
+const COMMAND: &str = "a command to the catalog";
+const SNAPSHOT: &str = "the catalog's snapshot";
 
 impl Machine for Catalog {
     type Reply = CatalogReply;
@@ -24,20 +28,16 @@ impl Machine for Catalog {
     const COMPACTION_POINT: CompactionPoint = COMPACTION_POINT;
 
     fn blank(&self) -> Self {
-        Self::default()
+        Self { level: self.level.blank(), ..Self::default() }
     }
 
     fn apply(&mut self, id: EntryId, command: &Bytes) -> Result<CatalogReply, MachineError> {
-        let unreadable = |reason: String| MachineError::new("a command to the catalog", reason);
-        let command = stored::CatalogCommand::decode(command.clone())
-            .map_err(|error| unreadable(format!("entry {id:?}: {error}")))?;
-        check_rules("a command to the catalog", command.rules)?;
+        let command = self.level.decode(COMMAND, command, stored::CatalogCommand::decode)?;
         let stamp = Timestamp::new(command.stamp);
         self.time = self.time.max(stamp);
-        let too_new = || unreadable(format!("entry {id:?} holds a command of a newer version"));
-        let command = command.command.ok_or_else(too_new)?;
+        let command = command.command.ok_or_else(|| MachineError::new(COMMAND, format!("entry {id:?} has no kind")))?;
         let version_before = self.version;
-        let outcome = self.execute(command, stamp).ok_or_else(too_new)?;
+        let outcome = self.execute(command, stamp)?;
         self.settle_reassignments(version_before);
         Ok(CatalogReply { version: self.version, outcome: Some(outcome) })
     }
@@ -51,17 +51,20 @@ impl Machine for Catalog {
     }
 
     fn install(&mut self, snapshot: &Bytes) -> Result<(), MachineError> {
-        *self = Self::from_snapshot(snapshot).map_err(|error| MachineError::new("the catalog's snapshot", error))?;
+        let mut level = self.level.blank();
+        let snapshot = level.decode(SNAPSHOT, snapshot, stored::Catalog::decode)?;
+        *self = Self::from_snapshot(snapshot, level).map_err(|error| MachineError::new(SNAPSHOT, error))?;
         Ok(())
     }
 }
 
 impl Catalog {
-    /// Executes a command that a leader has proposed at the time `stamp`. Returns `None` if this version does not know it.
-    fn execute(&mut self, command: Command, stamp: Timestamp) -> Option<Outcome> {
+    /// Executes a command that a leader has proposed at the time `stamp`.
+    fn execute(&mut self, command: Command, stamp: Timestamp) -> Result<Outcome, MachineError> {
         let outcome = match command {
-            Command::BootstrapCluster(bootstrap) => self.bootstrap_cluster(bootstrap),
-            Command::RegisterNode(registration) => self.register(&registration),
+            Command::BootstrapCluster(bootstrap) => self.bootstrap_cluster(bootstrap)?,
+            Command::RaiseLevel(request) => self.raise_level(&request)?,
+            Command::RegisterNode(registration) => self.register(&registration, stamp),
             Command::ChangeNode(change) => {
                 let changed = self.change_node(&change);
                 // If the node has become active again, there may now be enough nodes for the default number of
@@ -95,12 +98,14 @@ impl Catalog {
             Command::SetStore(change) => Outcome::Done(self.set_store(change)),
             Command::ReportBackup(report) => Outcome::Done(self.add_backup(report)),
 
-            Command::ChangeAccess(command) => self.change_access(command, stamp)?,
+            Command::ChangeAccess(command) => self
+                .change_access(command, stamp)
+                .ok_or_else(|| MachineError::new(COMMAND, "its change has no kind"))?,
         };
-        Some(outcome)
+        Ok(outcome)
     }
 
-    /// Changes the access rules. Returns `None` if this version does not know the change.
+    /// Changes the access rules. Returns `None` if the command names no change.
     ///
     /// Expiry times of secrets and tokens are counted from the command's `stamp`. The catalog's own time is unsuitable:
     /// it never goes back, so one wrong clock may have moved it far ahead.

@@ -4,6 +4,7 @@ mod apply;
 mod default_replicas;
 mod internal_groups;
 mod leader_epochs;
+mod level;
 mod log_changes;
 mod logs;
 mod moves;
@@ -32,6 +33,7 @@ use owners::Owners;
 use placement::Loads;
 use quipu_formats::peer::catalog_reply::Outcome;
 use quipu_protocol::{ClusterId, Incarnation, LogId, LogName, NodeId, ReplicaId, Timestamp};
+use quipu_raft::machine::GroupLevel;
 
 use super::changes::{Affected, Changes};
 use super::{AccessRules, FIRST_ALLOTTED_REPLICA};
@@ -56,11 +58,14 @@ pub use zones::Zone;
 /// - A disk that was replaced never becomes its node's disk again.
 /// - A log should have at most one replica per node.
 /// - Each [internal group](Self::internal_groups) should have its replicas on the catalog's voters.
+/// - The level rises only if the last registered start of every node supports it.
 /// - Only active nodes get replicas. A node is removed only after its last replica.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Catalog {
     /// Id of the cluster. It has the default value until the cluster is bootstrapped.
     pub(super) cluster: ClusterId,
+    /// Level of the cluster.
+    level: GroupLevel,
     /// Clusters from which this one was recovered, oldest first.
     pub(super) origins: Vec<Origin>,
     pub(super) nodes: BTreeMap<NodeId, CatalogNode>,
@@ -115,6 +120,7 @@ impl Default for Catalog {
     fn default() -> Self {
         Self {
             cluster: ClusterId::default(),
+            level: GroupLevel::default(),
             origins: Vec::new(),
             nodes: BTreeMap::new(),
             removed: BTreeMap::new(),

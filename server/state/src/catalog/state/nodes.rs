@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_protocol::v1::{KafkaEndpoint, NodePhase};
-use quipu_protocol::{BootCount, Incarnation, NodeAddress, NodeId, ReplicaId};
+use quipu_protocol::{BootCount, Incarnation, NodeAddress, NodeId, ReplicaId, SupportedLevels, Timestamp};
 
 use super::{Catalog, CatalogLog, Place};
 
@@ -35,6 +35,12 @@ pub struct CatalogNode {
     pub kafka_endpoints: Vec<KafkaEndpoint>,
     /// True if the node has been unreachable for so long that its replicas are restored on other nodes.
     pub is_dead: bool,
+    /// Version of the build of the node's last registered start; empty before the first one.
+    pub version: String,
+    /// The levels of that build.
+    pub supported_levels: SupportedLevels,
+    /// Time of the node's first start with the highest level of that build; 0 if it has never had another one.
+    pub upgraded_at: Timestamp,
 }
 
 impl CatalogNode {

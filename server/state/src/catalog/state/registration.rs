@@ -4,7 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_formats::peer::{self, Joined, Refusal, refusal};
 use quipu_formats::stored;
-use quipu_protocol::{ApiError, BootCount, ClusterId, Incarnation, NodeId, ReplicaId, v1};
+use quipu_protocol::{
+    ApiError, BootCount, ClusterId, ClusterLevel, Incarnation, NodeId, ReplicaId, SupportedLevels, Timestamp, v1,
+};
+use quipu_raft::machine::MachineError;
 
 use super::{Catalog, CatalogNode, Outcome};
 use crate::catalog::changes::Affected;
@@ -20,22 +23,23 @@ enum OlderDisk {
 }
 
 impl Catalog {
-    /// Sets the cluster's id and its first nodes. Does nothing if the cluster is already bootstrapped.
-    pub(super) fn bootstrap_cluster(&mut self, bootstrap: stored::BootstrapCluster) -> Outcome {
+    /// Sets the cluster's id, its level and its first nodes. Does nothing if the cluster is already bootstrapped.
+    pub(super) fn bootstrap_cluster(&mut self, bootstrap: stored::BootstrapCluster) -> Result<Outcome, MachineError> {
         if self.cluster().is_none() {
+            self.begin_at_level(ClusterLevel::new(bootstrap.level))?;
             self.cluster = ClusterId::new(bootstrap.cluster_id);
             let founders = bootstrap.nodes.into_iter();
             self.nodes = founders.map(|node| (NodeId::new(node.id), CatalogNode::from_stored(node))).collect();
             self.changed(Affected::All);
         }
-        Outcome::Done(true)
+        Ok(Outcome::Done(true))
     }
 
     /// Registers the start of a node, and answers with what it needs to take part.
     ///
     /// An unknown node is added. A known node with an unknown disk has lost its former one, which is replaced. A disk that
-    /// was replaced or removed is refused, and so is an old copy of the current one.
-    pub(super) fn register(&mut self, registration: &stored::RegisterNode) -> Outcome {
+    /// was replaced or removed is refused, and so are an old copy of the current one, and a build without the cluster's level.
+    pub(super) fn register(&mut self, registration: &stored::RegisterNode, stamp: Timestamp) -> Outcome {
         let id = NodeId::new(registration.id);
         let incarnation = Incarnation::new(registration.incarnation);
         if self.cluster().is_none() {
@@ -54,10 +58,14 @@ impl Catalog {
         if !self.nodes.contains_key(&id) && self.nodes.len() as u64 >= MAX_NODES {
             return Outcome::Error(ApiError::too_large("max_nodes", MAX_NODES, MAX_NODES + 1));
         }
+        if let Err(refusal) = self.check_build(registration) {
+            return Outcome::Refusal(refusal);
+        }
         let has_changed = match self.register_disk(id, incarnation, registration) {
             Ok(has_changed) => has_changed,
             Err(older) => return refuse(refusal::Reason::OlderDisk, &older.to_string()),
         };
+        self.record_build(id, registration, stamp);
         self.set_balancing(false);
         let node = self.nodes.get_mut(&id).expect("the node was just registered");
         node.kafka_endpoints.clone_from(&registration.kafka_endpoints);
@@ -88,6 +96,7 @@ impl Catalog {
         let peers = self.peers().into_iter();
         Joined {
             cluster_id: self.cluster.get(),
+            level: self.level().get(),
             catalog_replica: self.nodes[&id].catalog_replica.get(),
             nodes: peers.map(|peer| peer::NodeAddress { node: peer.node.get(), address: peer.address }).collect(),
             recovered_from: self.origins.iter().map(|origin| origin.cluster.get()).collect(),
@@ -111,6 +120,9 @@ impl Catalog {
             zone: registration.zone.clone(),
             kafka_endpoints: Vec::new(),
             is_dead: false,
+            version: String::new(),
+            supported_levels: SupportedLevels::new(0, 0),
+            upgraded_at: Timestamp::default(),
         };
         self.nodes.insert(id, node);
         self.resumed.remove(&id);

@@ -67,6 +67,7 @@ impl Catalog {
         });
         stored::ImportCluster {
             numbered_after: self.next_log,
+            level: self.level().get(),
             access,
             topic_defaults: super::topics::to_property_list(self.topic_defaults()),
         }

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use prost::Message;
 use quipu_formats::stored;
 use quipu_protocol::{
     ApiError, BootCount, ClusterId, Incarnation, LogId, NameError, NodeId, ReplicaId, Timestamp, UserName,
 };
+use quipu_raft::machine::GroupLevel;
 
 use super::reassignments::Reassignment;
 use super::{
@@ -24,8 +24,6 @@ const MAX_COUNTER: u64 = 1 << 62;
 /// A defect in a snapshot of the catalog.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum InvalidSnapshot {
-    #[error(transparent)]
-    Encoding(#[from] prost::DecodeError),
     #[error("its next {counter} is {number}, which no cluster comes to")]
     Counter { counter: &'static str, number: u64 },
     #[error("{}", .0.message)]
@@ -55,6 +53,7 @@ impl Catalog {
             deleted_topics,
             topic_defaults,
             cluster_id: self.cluster.get(),
+            level: self.level().get(),
             nodes: self.nodes.iter().map(|(&id, node)| node.to_stored(id)).collect(),
             logs: self.logs.iter().map(|(&id, log)| log.to_stored(id, self.owners.of(id))).collect(),
             next_log: self.next_log,
@@ -74,11 +73,10 @@ impl Catalog {
             reassignments: self.reassignments.iter().map(|(log, reassignment)| reassignment.to_stored(*log)).collect(),
             hand_placed: self.hand_placed.iter().map(|log| log.get()).collect(),
         };
-        snapshot.encode_to_vec().into()
+        self.level.encode_snapshot(&snapshot)
     }
 
-    pub(super) fn from_snapshot(snapshot: &Bytes) -> Result<Self, InvalidSnapshot> {
-        let snapshot = stored::Catalog::decode(snapshot.clone())?;
+    pub(super) fn from_snapshot(snapshot: stored::Catalog, level: GroupLevel) -> Result<Self, InvalidSnapshot> {
         for (counter, number) in
             [("log", snapshot.next_log), ("replica", snapshot.next_replica), ("version", snapshot.version)]
         {
@@ -88,6 +86,7 @@ impl Catalog {
         }
         let mut catalog = Self {
             cluster: ClusterId::new(snapshot.cluster_id),
+            level,
             origins: snapshot.origins.into_iter().map(Origin::from_stored).collect(),
             next_log: snapshot.next_log,
             next_replica: snapshot.next_replica,
@@ -155,6 +154,9 @@ impl CatalogNode {
             zone: self.zone.clone(),
             kafka_endpoints: self.kafka_endpoints.clone(),
             is_dead: self.is_dead,
+            version: self.version.clone(),
+            supported_levels: Some(self.supported_levels.into()),
+            upgraded_at: self.upgraded_at.get(),
             successor: self.successor.map_or(0, NodeId::get),
         }
     }
@@ -167,6 +169,9 @@ impl CatalogNode {
             zone: node.zone,
             kafka_endpoints: node.kafka_endpoints,
             is_dead: node.is_dead,
+            version: node.version,
+            supported_levels: node.supported_levels.unwrap_or_default().into(),
+            upgraded_at: Timestamp::new(node.upgraded_at),
             incarnation: Incarnation::new(node.incarnation),
             boot_count: BootCount::new(node.boot_count),
             boot: node.boot,

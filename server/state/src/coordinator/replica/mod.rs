@@ -26,6 +26,7 @@ use quipu_protocol::environment::{Environment, Task};
 use quipu_protocol::{NodeId, ReplicaId, Term};
 use quipu_raft::clocks::NodeClock;
 use quipu_raft::group::{BarrierError, Group, ProposeError, Resources, Role, StartError, StopReason, Transport};
+use quipu_raft::machine::NodeLevel;
 use quipu_raft::types::Outcome;
 
 use super::timers::{ConsumerTimers, PerTerm, ReaderTimers, SessionTimers};
@@ -61,6 +62,7 @@ pub(super) struct Shared {
     pub(super) environment: Environment,
     /// Clock for the time stamps of commands.
     stamps: NodeClock,
+    level: NodeLevel,
     reader_timers: Arc<Mutex<PerTerm<ReaderTimers>>>,
     consumer_timers: Arc<Mutex<PerTerm<ConsumerTimers>>>,
     session_timers: Arc<Mutex<PerTerm<SessionTimers>>>,
@@ -97,7 +99,7 @@ pub enum CoordinatorError {
 
 impl CoordinatorReplica {
     /// Starts a replica from what its journal and Kv contain. `catalog` provides the logs,
-    /// and `stamps` the time.
+    /// and `stamps` and `level` what each command carries.
     ///
     /// # Errors
     /// Fails if the Raft group cannot [start](Group::start).
@@ -105,15 +107,17 @@ impl CoordinatorReplica {
         resources: Resources<N>,
         catalog: Group<Catalog>,
         stamps: NodeClock,
+        level: NodeLevel,
     ) -> Result<Self, StartError> {
         let environment = resources.environment.clone();
-        let group = Group::start(resources, GroupCoordinator::default()).await?;
+        let group = Group::start(resources, GroupCoordinator::default().on(level.clone())).await?;
         let shared = Shared {
             commit_pause: Arc::new(commit_pause::CommitPause::new(Arc::clone(&environment.clock))),
             group,
             catalog,
             environment,
             stamps,
+            level,
             reader_timers: Arc::default(),
             consumer_timers: Arc::default(),
             session_timers: Arc::default(),
@@ -234,8 +238,9 @@ impl Shared {
     where
         Result<T, Refused>: Outcome<CoordinatorAnswer>,
     {
-        let command = commands::encode_after(self.catalog.view(Catalog::numbered_after), self.stamps.stamp(), command);
-        match self.group.outcome_of::<Result<T, Refused>>(command.into()).await {
+        let numbered_after = self.catalog.view(Catalog::numbered_after);
+        let command = commands::encode_after(numbered_after, self.level.get(), self.stamps.stamp(), command);
+        match self.group.outcome_of::<Result<T, Refused>>(command).await {
             Ok(outcome) => Ok(outcome?),
             Err(ProposeError::NotLeader { leader }) => Err(CoordinatorError::NotLeader { leader }),
             Err(ProposeError::OutcomeUnknown) => Err(CoordinatorError::OutcomeUnknown),

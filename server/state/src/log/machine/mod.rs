@@ -32,9 +32,10 @@ use bytes::Bytes;
 use prost::Message;
 use quipu_formats::{peer, stored};
 use quipu_protocol::batch::{BatchKind, LogChecksum, Producer};
+use quipu_protocol::lossless::{self, Undecodable};
 use quipu_protocol::{CheckpointId, Offset, OffsetRange, ProducerEpoch, ProducerId, Sequence, Timestamp, WriterEpoch};
 use quipu_raft::clocks::Stamp;
-use quipu_raft::machine::{CompactionPoint, GroupTime, Machine, MachineError, Purgeable, Row, check_rules};
+use quipu_raft::machine::{CompactionPoint, GroupLevel, GroupTime, Machine, MachineError, NodeLevel, Purgeable, Row};
 use quipu_raft::types::{CommandOutcome, Hold, ImportRefusal, LogReply};
 use quipu_storage::Kv;
 use quipu_storage::journal::{EntryId, ReplicaKey};
@@ -54,6 +55,7 @@ use crate::participant::Participant;
 /// The state of one log.
 #[derive(Debug, Default)]
 pub struct LogMachine {
+    level: GroupLevel,
     /// First offset that has not been trimmed.
     start: Offset,
     /// Offset that the next record gets.
@@ -98,6 +100,7 @@ pub struct LogMachine {
 impl PartialEq for LogMachine {
     fn eq(&self, other: &Self) -> bool {
         let Self {
+            level,
             start,
             end,
             time,
@@ -121,6 +124,7 @@ impl PartialEq for LogMachine {
             bytes_since_purge: _,
         } = self;
         (start, end, time, bytes, times) == (&other.start, &other.end, &other.time, &other.bytes, &other.times)
+            && *level == other.level
             && *restored_by == other.restored_by
             && *history == other.history
             && *has_append_times == other.has_append_times
@@ -175,6 +179,12 @@ impl LogMachine {
     /// Creates a log that requires a writer epoch if it is `exclusive`.
     pub fn with_exclusive(exclusive: bool) -> Self {
         Self { exclusive, ..Self::default() }
+    }
+
+    /// Makes a new state that of a replica on the node with this level.
+    #[must_use]
+    pub fn on(self, node: NodeLevel) -> Self {
+        Self { level: GroupLevel::on(node), ..self }
     }
 
     /// Current writer of the log.
@@ -377,9 +387,9 @@ fn check_id_headroom(number: u64) -> Result<u64, MachineError> {
     Ok(number)
 }
 
-/// Error for a command of a kind that this version does not support.
+/// Error for a command without a kind. One of an unknown kind has ended the node before, as an unknown field.
 fn unknown(what: &'static str) -> MachineError {
-    MachineError::new(what, "its kind is unknown to this version: upgrade this node")
+    MachineError::new(what, "it has no kind")
 }
 
 impl Machine for LogMachine {
@@ -389,14 +399,13 @@ impl Machine for LogMachine {
     const PACES_COPIES: bool = true;
 
     fn blank(&self) -> Self {
-        Self::with_exclusive(self.exclusive)
+        Self { level: self.level.blank(), ..Self::with_exclusive(self.exclusive) }
     }
 
     fn apply(&mut self, id: EntryId, command: &Bytes) -> Result<LogReply, MachineError> {
         use stored::log_command::Command;
         self.bytes_since_purge += command.len() as u64;
-        let command = decode(command.clone()).map_err(|error| MachineError::new(COMMAND, error))?;
-        check_rules(COMMAND, command.rules)?;
+        let command = self.level.decode(COMMAND, command, decode)?;
         self.begin_entry(&command);
         if let Some(claimed) = command.writer_epoch
             && let Err(mismatch) = self.writer.confirm(WriterEpoch::new(claimed))
@@ -416,7 +425,11 @@ impl Machine for LogMachine {
             Some(Command::Checkpoint(command)) => self.run_checkpoint_command(command, is_of_writer),
             Some(Command::Archive(command)) => self.run_archive_command(command),
             Some(Command::Import(import)) => {
-                // A client has sent the state of the backup. If that is invalid, only this command fails.
+                // The leader has checked that its own build knows all fields of the backup's state.
+                if lossless::decode::<stored::LogState>(import.state.clone()) == Err(Undecodable::UnknownField) {
+                    return Err(self.level.unknown_field("the state of a backup"));
+                }
+                // A client has sent that state. If it is invalid, only this command fails.
                 let outcome = self.import(&import).map_err(|error| ImportRefusal { reason: error.to_string() });
                 Ok(LogReply::Imported(outcome))
             }
@@ -447,11 +460,13 @@ impl Machine for LogMachine {
     }
 
     fn snapshot(&self) -> Bytes {
-        self.to_state().encode_to_vec().into()
+        self.level.encode_snapshot(&self.to_state())
     }
 
     fn install(&mut self, snapshot: &Bytes) -> Result<(), MachineError> {
-        *self = Self { exclusive: self.exclusive, ..Self::from_state(snapshot::decode(snapshot)?)? };
+        let mut level = self.level.blank();
+        let state = level.decode(snapshot::WHAT, snapshot, stored::LogState::decode)?;
+        *self = Self { level, exclusive: self.exclusive, ..Self::from_state(state)? };
         Ok(())
     }
 

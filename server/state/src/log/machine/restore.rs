@@ -59,7 +59,7 @@ impl LogMachine {
         // The lease and the recent request ids are left out: a reader of the backup could release the lease with
         // them.
         let writer = self.writer.snapshot().map(|writer| stored::Writer { recent: Vec::new(), lease: None, ..writer });
-        let mut state = stored::LogState { writer, ..Default::default() };
+        let mut state = stored::LogState { level: self.level.get().get(), writer, ..Default::default() };
         self.cursors.snapshot(&mut state);
         for cursor in &mut state.cursors {
             cursor.committed_at = self.time.by_clock(Timestamp::new(cursor.committed_at)).get();

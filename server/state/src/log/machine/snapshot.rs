@@ -5,7 +5,7 @@ use prost::Message as _;
 use quipu_formats::stored;
 use quipu_protocol::batch::LogChecksum;
 use quipu_protocol::{Offset, ProducerId, Timestamp};
-use quipu_raft::machine::{GroupTime, MachineError};
+use quipu_raft::machine::{GroupLevel, GroupTime, MachineError};
 
 use super::{History, LocalStart, LogMachine, check_id_headroom};
 use crate::log::aborted::Aborted;
@@ -19,10 +19,14 @@ use crate::log::times::TimeIndex;
 use crate::log::writer::Writer;
 use crate::participant::Participant;
 
+/// Name of a snapshot in errors.
+pub(super) const WHAT: &str = "a log's snapshot";
+
 impl LogMachine {
     pub(super) fn to_state(&self) -> stored::LogState {
         let (time, last_stamp) = self.time.snapshot();
         let mut snapshot = stored::LogState {
+            level: self.level.get().get(),
             start: self.start.get(),
             end: self.end.get(),
             time,
@@ -54,7 +58,7 @@ impl LogMachine {
         snapshot
     }
 
-    /// Checks and decodes a snapshot. Snapshots do not contain `exclusive`, so the caller has to set that field.
+    /// Checks and decodes a snapshot. The caller has to set `level` and `exclusive`.
     pub(super) fn from_state(mut state: stored::LogState) -> Result<Self, MachineError> {
         if state.start > state.end {
             return Err(refuse(format!("start {} is past end {}", state.start, state.end)));
@@ -76,6 +80,7 @@ impl LogMachine {
         let checkpoints = LogCheckpoints::from_snapshot(&mut state)?;
         let archive = ArchiveState::from_snapshot(&mut state)?;
         let mut log = Self {
+            level: GroupLevel::default(),
             start: Offset::new(state.start),
             end: Offset::new(state.end),
             time: GroupTime::from_snapshot(state.time, state.last_stamp),
@@ -114,5 +119,5 @@ pub(super) fn decode(snapshot: &Bytes) -> Result<stored::LogState, MachineError>
 }
 
 fn refuse(reason: String) -> MachineError {
-    MachineError::new("a log's snapshot", reason)
+    MachineError::new(WHAT, reason)
 }

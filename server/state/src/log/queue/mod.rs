@@ -34,6 +34,7 @@ use quipu_protocol::v1::TransactionKey;
 use quipu_protocol::{LogConfig, Offset, Timestamp, UserName, WriterEpoch};
 use quipu_raft::clocks::NodeClock;
 use quipu_raft::group::{Group, PeerSpace, StopReason};
+use quipu_raft::machine::NodeLevel;
 use tokio::sync::{Notify, oneshot, watch};
 use waiting::QueuedCommand;
 
@@ -78,6 +79,8 @@ pub struct LogOptions {
     /// Clock for the stamps and the retention of a log that this node leads; `None` for the clock
     /// of a node without peers.
     pub clock: Option<NodeClock>,
+    /// Level of the node, which each command carries.
+    pub level: NodeLevel,
     /// Producer ids that are accepted; `None` accepts all.
     pub issued_producers: Option<IssuedProducers>,
     /// Budget that the log shares with the others of its node; `None` for a log without a node.
@@ -114,6 +117,7 @@ impl Default for LogOptions {
             settings: LogConfig { cursor_expiry_ms: Some(0), ..LogConfig::default() },
             exclusive: false,
             clock: None,
+            level: NodeLevel::default(),
             issued_producers: None,
             rounds: None,
             archives: super::ArchiveAccess::default(),
