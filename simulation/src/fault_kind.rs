@@ -92,6 +92,10 @@ kinds! {
     KeysRevoked = "keys-revoked", "Nodes and the administrator get new keys, and the old ones are revoked.";
     AuthorityRotated = "authority-rotated", "A new CA is trusted and signs all certificates, and the old one is retired.";
     UnnoticedCopy = "unnoticed-copy", "One node is down or cut off. The others are killed, and one of them is started on a recent copy of its disk.";
+    Upgrade = "upgrade", "One node, or all that are left, are restarted with the build of the next release.";
+    RollBack = "roll-back", "A node is restarted with the build of the former release, even during or after a finalization.";
+    Finalize = "finalize", "An operator asks a node to finalize the upgrade, whatever builds the other nodes run.";
+    UnknownField = "unknown-field", "The next release has a defect, and writes one of its new fields before its level.";
 }
 
 impl Kind {
@@ -150,6 +154,12 @@ impl Kind {
             || matches!(self, Self::SecondProcess | Self::Suspend | Self::FailingMetadata | Self::ChunkRot)
             || matches!(self, Self::ClientPause | Self::ClientCutOff | Self::LeaderTransferAll)
             || matches!(self, Self::CertificatesExpire | Self::KeysRevoked | Self::AuthorityRotated)
+            || self.is_of_an_upgrade()
+    }
+
+    /// Returns true if it needs the builds of two releases.
+    pub(crate) const fn is_of_an_upgrade(self) -> bool {
+        matches!(self, Self::Upgrade | Self::RollBack | Self::Finalize | Self::UnknownField)
     }
 
     /// Minimum number of nodes.

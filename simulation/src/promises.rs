@@ -331,6 +331,15 @@ pub const ALL: &[(&str, &str)] = &[
         "A recovered copy issues higher log ids and writer epochs than its original, and than an earlier copy.",
     ),
     ("survived-records-are-the-same", "Records that a recovered copy claims to share with its original are the same."),
+    // Of upgrades.
+    ("way-back-stays-open", "Until a finalization, every node can run the former release with its data."),
+    ("levels-rise-only-by-finalization", "No node has a higher level unless an operator has finalized the upgrade."),
+    (
+        "finalization-needs-every-member",
+        "The level rises only if every member has run a build with it since the request.",
+    ),
+    ("nothing-unknown-is-applied", "No node applies an entry with a field that its build does not know."),
+    ("upgrades-can-be-finalized", "Without faults, a cluster of upgraded nodes gets the new level on all of them."),
     // Of a user's program.
     (
         "program-is-linearizable",

@@ -1,6 +1,7 @@
 //! The nodes of a run: they are started, killed, cut off from power, and started again.
 
 mod node;
+mod operator;
 mod recovered_copy;
 mod rollback;
 mod second_process;
@@ -33,6 +34,7 @@ use crate::recorder::Recorder;
 use crate::scenario::Scenario;
 
 pub(crate) use self::node::{Node, Process};
+pub(crate) use self::operator::UnknownField;
 pub(crate) use self::recovered_copy::{RecoveredCopy, Restoration};
 pub(crate) use self::second_process::Listed;
 
@@ -165,7 +167,7 @@ impl Cluster<'_> {
             passed: Arc::clone(&self.passed),
             identity: self.admin.clone(),
             suspensions: Arc::clone(&self.suspensions),
-            ..Host::new(self.seed, FIRST_CLIENT + number)
+            ..Host::of_next_release(self.seed, FIRST_CLIENT + number)
         };
         self.clients.insert(number + 1, host.clone());
         self.sim.host(name.clone(), move || {

@@ -14,12 +14,14 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quipu_protocol::SupportedLevels;
 use quipu_server::config::{ConfigError, ServerConfig};
 use quipu_server::{NodeEnvironment, Server};
 use quipu_storage::{Disk, Kv, MemoryDisk, MemoryKv};
 use tokio::sync::Notify;
 
 use super::node_config;
+use super::operator::Operator;
 use crate::checkers::always::Tasks;
 use crate::checkers::rules::Rules;
 use crate::environment::Host;
@@ -45,6 +47,7 @@ pub(crate) struct Node {
     pub(crate) behaviour: Arc<DiskBehaviour>,
     pub(crate) metadata: Arc<KvBehaviour>,
     pub(crate) medium: Arc<Medium>,
+    pub(crate) operator: Operator,
     config: ServerConfig,
     recorder: Recorder,
     /// The object store, if the scenario has one.
@@ -60,6 +63,8 @@ struct NodeState {
     /// Number of processes that were started.
     boots: u64,
     process: Process,
+    /// The levels of the build that its last process has run.
+    build: SupportedLevels,
     server: Weak<Server>,
     /// Metrics that count the tasks of the process.
     tasks: Option<tokio::runtime::RuntimeMetrics>,
@@ -95,6 +100,7 @@ impl Node {
             metadata: KvBehaviour::new(SeededRandom::new(scenario.seed, METADATA + number)),
             host,
             medium: Medium::new(number, rules, recorder),
+            operator: Operator::default(),
             config: node_config(scenario, number)?,
             recorder: recorder.clone(),
             objects,
@@ -103,6 +109,7 @@ impl Node {
                 kv: Arc::new(MemoryKv::new()),
                 boots: 0,
                 process: Process::Up { serves: false },
+                build: SupportedLevels::RELEASED,
                 server: Weak::new(),
                 tasks: None,
                 most_tasks: 0,
@@ -126,6 +133,11 @@ impl Node {
     /// Returns true if it takes part in its cluster.
     pub(crate) fn serves(&self) -> bool {
         self.state.lock().process == Process::Up { serves: true }
+    }
+
+    /// Returns true if its last process has run the build of the next release.
+    pub(crate) fn ran_next_release(&self) -> bool {
+        self.state.lock().build == SupportedLevels::WITH_TEST_LEVEL
     }
 
     /// Number of processes that were started.
@@ -243,6 +255,7 @@ impl Node {
         let (disk, kv) = {
             let mut state = self.state.lock();
             state.boots += 1;
+            state.build = *self.host.levels.lock();
             state.process = Process::Up { serves: false };
             state.tasks = Some(tokio::runtime::Handle::current().metrics());
             (Arc::clone(&state.disk), Arc::clone(&state.kv))
@@ -292,6 +305,7 @@ impl Node {
                 self.ended(Stop::ShutDown, "asked to".to_owned());
             }
             () = ready => {}
+            () = self.operator.serve(server.node(), &self.recorder) => {}
         }
     }
 

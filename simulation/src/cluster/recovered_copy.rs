@@ -82,7 +82,7 @@ pub(super) fn add(
     let identity = admin.map(|admin| admin.certificates.for_host(HOST, node));
     let copy = Arc::new(RecoveredCopy {
         node,
-        host: Host { identity, ..Host::new(scenario.seed, STREAM) },
+        host: Host { identity, ..Host::of_next_release(scenario.seed, STREAM) },
         client: Host { identity: admin.cloned(), ..Host::new(scenario.seed, STREAM + 1) },
         configs: (0..RESTORATIONS).map(config).collect::<Result<_, ConfigError>>()?,
         recorder: recorder.clone(),

@@ -134,7 +134,8 @@ impl Run<'_> {
             let Process::Ended { how, why } = self.cluster.nodes[&number].process() else { continue };
             tracing::debug!(node = number, ?how, why, "a node has ended");
             let is_removed = self.is_removal(number, &why);
-            if how == Stop::Failed && !is_removed && !self.may_stop.contains(&number) {
+            let was_too_old = self.upgrade_if_too_old(number, &why);
+            if how == Stop::Failed && !is_removed && !was_too_old && !self.may_stop.contains(&number) {
                 self.violated("nothing-stops-without-a-cause", format!("node {number} ended: {why}"));
             }
             self.always.ended_unseen(number);

@@ -32,6 +32,7 @@ mod program;
 mod readiness;
 mod recovered_copy;
 mod sleep;
+mod upgrades;
 #[cfg(feature = "postgres")]
 mod wal;
 
@@ -135,6 +136,9 @@ pub(crate) struct Run<'a> {
     kafka: Arc<Mutex<KafkaClients>>,
     verdicts: Judge,
     backlogs: placement::Backlogs,
+    /// Used if the scenario has two releases.
+    upgrade: upgrades::Upgrade,
+    has_upgrades: bool,
     /// Nodes that were removed, each with the boot number of its last process before that.
     removed: BTreeMap<u64, u64>,
     /// Replicas that a move was to drop.
@@ -251,6 +255,8 @@ impl<'a> Run<'a> {
             kafka: Arc::clone(&shared.kafka),
             verdicts,
             backlogs: BTreeMap::new(),
+            upgrade: upgrades::Upgrade::default(),
+            has_upgrades: scenario.has_upgrades(),
             catalog_version: 0,
             removed: BTreeMap::new(),
             moved_away: BTreeSet::new(),
@@ -278,6 +284,9 @@ impl<'a> Run<'a> {
         self.stage.send_replace(Stage::Finish);
         self.check_jobs_end();
         self.settle_placement();
+        if self.has_upgrades {
+            self.finalize_upgrade();
+        }
         if !self.until(WHOLE_LIMIT, Self::is_whole) {
             let missing = self.what_is_missing();
             self.violated("all-replicas-come-back", format!("not within {WHOLE_LIMIT:?}: {missing}"));
@@ -356,6 +365,9 @@ impl<'a> Run<'a> {
         }
         self.restore_latency();
         self.restarts.clear();
+        if self.has_upgrades {
+            self.heal_builds();
+        }
         for node in self.cluster.nodes.keys().copied().collect::<Vec<_>>() {
             self.cluster.nodes[&node].disk().disarm();
             // An operator restarts a node whose replicas have given up.
@@ -382,6 +394,9 @@ impl<'a> Run<'a> {
         // Without `--cfg tokio_unstable`, a runtime outlives the panic of a task.
         if let Some(panic) = crate::panics::first().filter(|_| !self.recorder.has_violations()) {
             self.recorder.violated(self.now(), panic, None);
+        }
+        if self.has_upgrades {
+            self.check_levels();
         }
         self.remove_crashed();
         self.end_after_points();

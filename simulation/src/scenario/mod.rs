@@ -17,6 +17,7 @@ mod program;
 mod security;
 mod small;
 mod specials;
+mod upgrades;
 mod wal;
 
 use std::collections::BTreeMap;

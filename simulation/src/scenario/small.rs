@@ -156,6 +156,11 @@ pub(super) const FOCUSES: &[Focus] = &[
         let delays = [Kind::SlowDisk, Kind::Hold, Kind::Kill];
         scenario.calm().with_resizes().with(Scenario::with_checkpoints).calm().often(chance, &delays)
     }),
+    focus("upgrades", 0, 0, |scenario, chance| {
+        let other_seeds = std::iter::repeat_with(|| chance.random_range(LATER_SEEDS.0..1 << 40));
+        let other = other_seeds.map(Scenario::draw).find(Scenario::suits_upgrades).expect("the seeds do not end");
+        Scenario { seed: scenario.seed, ..other }.with_upgrades(chance)
+    }),
 ];
 
 /// From this seed on, one in so many has each focus without a weight. A weight would give the seeds of the seeded bugs other scenarios.

@@ -19,6 +19,7 @@ mod network;
 mod old_copies;
 mod processes;
 mod replacements;
+mod upgrades;
 
 use std::time::Duration;
 
@@ -158,6 +159,7 @@ impl Run<'_> {
             .or_else(|| self.strike_with_a_copy(plan))
             .or_else(|| self.strike_candidates(plan, &mut draw))
             .or_else(|| self.strike_certificates(plan, &mut draw))
+            .or_else(|| self.strike_builds(plan, &mut draw))
             .or_else(|| self.strike_processes(plan, &mut draw));
         if let Some(strike) = struck.or_else(|| self.strike_disks(plan, &mut draw)) {
             self.begin(plan, strike);

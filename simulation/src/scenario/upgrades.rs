@@ -1,0 +1,65 @@
+//! Scenarios with two releases. Each is the scenario of another family, with the steps of an upgrade among its faults.
+
+use rand::RngExt as _;
+use rand::rngs::StdRng;
+
+use super::{FaultPlan, Scenario, pick};
+use crate::fault_kind::Kind;
+
+/// Shortest phase with faults, in milliseconds. It leaves time for a finalization, and for work after it.
+const MIN_CHAOS_MS: u64 = 3_500;
+
+/// One scenario in this many has a build that writes a field too early.
+const ONE_IN_DEFECTIVE: u32 = 6;
+
+/// The steps, each as often as its share. The operator follows no order.
+const STEPS: [Kind; 9] = [
+    Kind::Upgrade,
+    Kind::Upgrade,
+    Kind::Upgrade,
+    Kind::Upgrade,
+    Kind::RollBack,
+    Kind::RollBack,
+    Kind::Finalize,
+    Kind::Finalize,
+    Kind::Finalize,
+];
+
+impl Scenario {
+    /// Returns true if nodes change between the builds of two releases.
+    pub(crate) fn has_upgrades(&self) -> bool {
+        self.faults.iter().any(|fault| fault.kind.is_of_an_upgrade())
+    }
+
+    /// Returns true if further restarts of nodes would disturb nothing that the scenario judges.
+    pub(super) fn suits_upgrades(&self) -> bool {
+        let is_judged_alone = self.has_second_processes() || self.burst.is_some() || self.full_disks.is_some();
+        self.component.is_none() && !is_judged_alone && !self.has_upgrades()
+    }
+
+    /// Adds upgrades, roll-backs and finalizations at random times.
+    pub(super) fn with_upgrades(mut self, chance: &mut StdRng) -> Self {
+        self.timing.chaos_ms = self.timing.chaos_ms.max(MIN_CHAOS_MS);
+        let longest_pause_ms = self.timing.chaos_ms / 6;
+        let mut steps = Vec::new();
+        let mut at_ms = chance.random_range(0..longest_pause_ms);
+        while at_ms < self.timing.chaos_ms {
+            steps.push((at_ms, pick(chance, &STEPS)));
+            // Some steps follow each other at once, as if two operators worked on the cluster.
+            at_ms += if chance.random_ratio(1, 4) {
+                chance.random_range(0..50)
+            } else {
+                chance.random_range(50..longest_pause_ms)
+            };
+        }
+        if chance.random_ratio(1, ONE_IN_DEFECTIVE) {
+            steps.push((chance.random_range(0..self.timing.chaos_ms), Kind::UnknownField));
+        }
+        for (at_ms, kind) in steps {
+            let lasts_ms = pick(chance, &[0, 50, 300]);
+            self.faults.push(FaultPlan { number: self.next_fault(), at_ms, lasts_ms, kind, draw: chance.random() });
+        }
+        self.faults.sort_by_key(|fault| fault.at_ms);
+        self
+    }
+}
