@@ -15,7 +15,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 use crate::binary::variables_of_quipu;
-use crate::{eventually, quipu};
+use crate::{Build, eventually};
 
 /// Bytes of a node's log that a failing test shows.
 const LOG_TAIL: usize = 24_000;
@@ -26,6 +26,8 @@ pub struct Node {
     address: String,
     data: PathBuf,
     log: PathBuf,
+    /// The program of its next start; `None` for the binary under test.
+    build: Mutex<Option<Build>>,
     arguments: Vec<OsString>,
     /// Further arguments, which may differ from one start to the next.
     flags: Mutex<Vec<String>>,
@@ -53,6 +55,7 @@ impl Node {
             address,
             data,
             log,
+            build: Mutex::default(),
             arguments,
             flags,
             replaced: Mutex::default(),
@@ -87,6 +90,12 @@ impl Node {
         &self.arguments
     }
 
+    /// Gives it another program, for all later starts.
+    pub fn install(&self, build: &Build) -> &Self {
+        *self.build.lock() = Some(build.clone());
+        self
+    }
+
     /// Adds arguments for all later starts.
     pub fn add_flags(&self, flags: &[&str]) -> &Self {
         self.flags.lock().extend(flags.iter().map(|&flag| flag.to_owned()));
@@ -116,12 +125,13 @@ impl Node {
         let mut process = self.process.lock();
         assert!(process.is_none(), "node {} runs already", self.id);
         let log = File::options().create(true).append(true).open(&self.log).expect("the node's log");
+        let build = self.build.lock().clone().unwrap_or_else(Build::under_test);
         let mut command = match &self.namespace {
-            None => std::process::Command::new(quipu()),
+            None => std::process::Command::new(&build.program),
             Some(namespace) => {
                 // `ip` replaces itself by `quipu`, in the same process.
                 let mut command = std::process::Command::new("ip");
-                command.args(["netns", "exec", namespace]).arg(quipu());
+                command.args(["netns", "exec", namespace]).arg(&build.program);
                 command
             }
         };
@@ -137,11 +147,12 @@ impl Node {
             // The node ends with the test, even if the test is killed.
             .args(["--ends-with", &std::process::id().to_string()])
             .envs(self.variables.iter().map(|(name, value)| (name, value)))
+            .envs(build.variable())
             .stdin(Stdio::null())
             .stdout(log.try_clone().expect("a second handle"))
             .stderr(log)
             .spawn()
-            .unwrap_or_else(|error| panic!("{}: {error}", quipu().display()));
+            .unwrap_or_else(|error| panic!("{}: {error}", build.program.display()));
         *process = Some(child);
         self
     }
