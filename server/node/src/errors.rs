@@ -67,6 +67,7 @@ impl From<OpenError> for NodeStartError {
             OpenError::Config(_)
             | OpenError::Disk { .. }
             | OpenError::NewerVersion { .. }
+            | OpenError::LaterRelease { .. }
             | OpenError::Foreign { .. }
             | OpenError::Index(_) => Self::Journal(error),
         }

@@ -251,7 +251,7 @@ pub enum OpenError {
         byte: u64,
     },
     /// A newer version of this program wrote it.
-    #[error("{path} has format version {found}; this program reads up to {known}")]
+    #[error("{path} has format version {found}; this program reads up to {known}: it needs a later release of Quipu")]
     NewerVersion {
         /// Path of the file.
         path: String,
@@ -259,6 +259,16 @@ pub enum OpenError {
         found: u32,
         /// Newest version that this program reads.
         known: u32,
+    },
+    /// It has something unknown under a valid checksum. That is no damage, and no interrupted write.
+    #[error(
+        "{path} has {unknown}, which this build does not know: it needs the later release of Quipu that has written it"
+    )]
+    LaterRelease {
+        /// Path of the file.
+        path: String,
+        /// Description of the unknown part.
+        unknown: String,
     },
     /// It belongs to another cluster, node or disk incarnation.
     #[error("{path} belongs to {found}, not to {wanted}")]

@@ -52,7 +52,7 @@
 //! | count | 20..24 | of descriptors |
 //! | group, replica | 24..40 | |
 //! | index, term | 40..56 | by kind |
-//! | replay generation | 56..64 | reserved, 0 |
+//! | reserved | 56..64 | 0 |
 //! | payload length | 64..72 | all payloads together |
 //! | payload checksum | 72..80 | |
 //! | sequence | 80..88 | of the commit it lies in |
@@ -63,6 +63,9 @@
 //! Checksums are XXH3-64. Those of headers are seeded with nonce + position,
 //! so that neither a payload, nor an earlier use of the file, nor a misplaced
 //! write can pass for a header; those of payloads with the nonce.
+//!
+//! A frame with an unknown kind or flag under a valid checksum is of a later release, and the journal is not opened. A
+//! release that puts reserved bytes of a frame to use has to set a new flag too.
 
 use quipu_protocol::{ClusterId, Incarnation, LogId, NodeId, ReplicaId};
 use twox_hash::XxHash3_64;
@@ -177,6 +180,8 @@ impl Flags {
     pub(super) const PRESENT: u8 = 1;
     /// In a vote: a quorum voted the same way.
     pub(super) const COMMITTED: u8 = 2;
+    /// All flags of this release.
+    const KNOWN: u8 = Self::PRESENT | Self::COMMITTED;
 }
 
 /// A position in the journal.
@@ -450,19 +455,11 @@ impl FrameHeader {
     /// Verifies a frame's header, descriptors included, at the start of
     /// `bytes`, which hold the whole frame; `None` if anything is wrong.
     pub(super) fn decode(nonce: u64, byte: u64, bytes: &[u8]) -> Option<Self> {
-        let fixed = bytes.get(..FRAME_HEADER)?;
-        if &fixed[..4] != FRAME_MAGIC || u32(fixed, 4) != 0 {
-            return None;
-        }
-        let count = u32(fixed, 20);
-        let header = bytes.get(..FRAME_HEADER + count as usize * DESCRIPTOR)?;
-        if u64(header, 8) != header_checksum(nonce, byte, &header[16..]) {
-            return None;
-        }
+        let header = Self::verified(nonce, byte, bytes)?;
         let decoded = Self {
             kind: Kind::of(header[16])?,
             flags: header[17],
-            count,
+            count: u32(header, 20),
             key: ReplicaKey { group: LogId::new(u64(header, 24)), replica: ReplicaId::new(u64(header, 32)) },
             index: u64(header, 40),
             term: u64(header, 48),
@@ -472,6 +469,30 @@ impl FrameHeader {
         };
         (decoded.payload_length <= bytes.len() as u64 && decoded.frame_length() <= bytes.len() as u64)
             .then_some(decoded)
+    }
+
+    /// Describes the kind or the flags of the frame at the start of `bytes`, if this release does not know them and the
+    /// header is intact.
+    pub(super) fn unknown_part(nonce: u64, byte: u64, bytes: &[u8]) -> Option<String> {
+        let fixed = bytes.get(..FRAME_HEADER)?;
+        let kind = fixed[16];
+        let flags = fixed[17];
+        if Kind::of(kind).is_some() && flags & !Flags::KNOWN == 0 {
+            return None;
+        }
+        Self::verified(nonce, byte, bytes)?;
+        Some(format!("a frame of kind {kind} with the flags {flags}"))
+    }
+
+    /// The header and the descriptors at the start of `bytes`, if their checksum is valid.
+    fn verified(nonce: u64, byte: u64, bytes: &[u8]) -> Option<&[u8]> {
+        let fixed = bytes.get(..FRAME_HEADER)?;
+        if &fixed[..4] != FRAME_MAGIC || u32(fixed, 4) != 0 {
+            return None;
+        }
+        let count = u32(fixed, 20);
+        let header = bytes.get(..FRAME_HEADER + count as usize * DESCRIPTOR)?;
+        (u64(header, 8) == header_checksum(nonce, byte, &header[16..])).then_some(header)
     }
 
     /// The entries' terms and payload lengths, from a verified frame.

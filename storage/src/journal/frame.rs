@@ -236,6 +236,15 @@ fn damage_of(header: &FrameHeader, frame: &[u8]) -> Option<Damage> {
     Some(Damage { segment: field::u64(bytes, 0), byte: field::u64(bytes, 8), index, part })
 }
 
+/// Describes the damage that a verified frame records, if this release does not know its code and the payload is intact.
+pub(super) fn unknown_damage(nonce: u64, header: &FrameHeader, frame: &[u8]) -> Option<String> {
+    if header.kind != Kind::Damaged || damage_of(header, frame).is_some() {
+        return None;
+    }
+    let payload = header.payload(nonce, frame)?.get(..DAMAGE_BYTES)?;
+    Some(format!("a record of damage with the code {}", field::u64(payload, 16)))
+}
+
 /// Total size of the payloads, in bytes.
 pub(super) fn payload_bytes(entries: &[Entry]) -> u64 {
     entries.iter().map(|entry| entry.payload.len() as u64).sum()

@@ -187,9 +187,12 @@ impl Manifest {
         if version > VERSION {
             return Err(OpenError::NewerVersion { path: PATH.into(), found: version, known: VERSION });
         }
-        // The checksum matches, so `encode` has written these bytes, and it writes only whole items.
-        let (items, _) = bytes[HEADER_BYTES..].as_chunks::<ITEM_BYTES>();
-        let segments = items.iter().map(Segment::decode).collect();
+        // The checksum matches, so anything unknown is of a later release. The next write would drop it.
+        let (items, rest) = bytes[HEADER_BYTES..].as_chunks::<ITEM_BYTES>();
+        if !rest.is_empty() {
+            return Err(later_release(format!("{} bytes after its list of segments", rest.len())));
+        }
+        let segments = items.iter().map(Segment::decode).collect::<Result<_, _>>()?;
         let manifest = Self {
             owner: Owner {
                 cluster: ClusterId::new(field::u64(&bytes, CLUSTER_OFFSET)),
@@ -241,18 +244,21 @@ impl Segment {
         field::set_u64(item, 48, last_commit);
     }
 
-    fn decode(item: &[u8; ITEM_BYTES]) -> Self {
+    fn decode(item: &[u8; ITEM_BYTES]) -> Result<Self, OpenError> {
         let sealed = field::u64(item, 32);
         let kind = field::u64(item, 40);
+        if ![WRITTEN, SORTED, REPLACEMENT].contains(&kind) {
+            return Err(later_release(format!("a segment of kind {kind}")));
+        }
         let sorting = Sorting { last_commit: field::u64(item, 48), replaces_source: kind == REPLACEMENT };
-        Self {
+        Ok(Self {
             id: field::u64(item, 0),
             epoch: field::u64(item, 8),
             nonce: field::u64(item, 16),
             bytes: field::u64(item, 24),
             sealed: (sealed != 0).then_some(sealed),
             sorting: (kind != WRITTEN).then_some(sorting),
-        }
+        })
     }
 
     fn is_consistent(&self) -> bool {
@@ -268,6 +274,10 @@ impl Segment {
         };
         has_space_for_a_commit && has_whole_sectors && has_valid_end && has_valid_kind
     }
+}
+
+fn later_release(unknown: String) -> OpenError {
+    OpenError::LaterRelease { path: PATH.into(), unknown }
 }
 
 #[cfg(test)]
@@ -316,9 +326,27 @@ mod tests {
     fn manifest_of_a_newer_version_is_refused() {
         let mut bytes = manifest().encode();
         field::set_u32(&mut bytes, VERSION_OFFSET, VERSION + 1);
+        assert!(matches!(decode_as_written(bytes), Err(OpenError::NewerVersion { found: 2, known: 1, .. })));
+    }
+
+    #[test]
+    fn manifest_with_an_unknown_kind_of_segment_or_further_bytes_is_of_a_later_release() {
+        let mut with_kind = manifest().encode();
+        field::set_u64(&mut with_kind, HEADER_BYTES + ITEM_BYTES + 40, REPLACEMENT + 1);
+        assert!(matches!(decode_as_written(with_kind), Err(OpenError::LaterRelease { .. })));
+
+        let mut longer = manifest().encode();
+        longer.extend([1; 8]);
+        assert!(matches!(decode_as_written(longer), Err(OpenError::LaterRelease { .. })));
+    }
+
+    /// Gives `bytes` their length and checksum, as their writer would, and decodes them.
+    fn decode_as_written(mut bytes: Vec<u8>) -> Result<Manifest, OpenError> {
+        let length = u32::try_from(bytes.len()).unwrap();
+        field::set_u32(&mut bytes, LENGTH_OFFSET, length);
         field::set_u64(&mut bytes, CHECKSUM_OFFSET, 0);
         let checksum = XxHash3_64::oneshot(&bytes);
         field::set_u64(&mut bytes, CHECKSUM_OFFSET, checksum);
-        assert!(matches!(Manifest::decode(&bytes), Err(OpenError::NewerVersion { found: 2, known: 1, .. })));
+        Manifest::decode(&bytes)
     }
 }

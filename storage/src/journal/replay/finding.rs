@@ -6,7 +6,9 @@ use super::scan::Scanner;
 use crate::journal::entry::ReplicaKey;
 use crate::journal::error::{DamagedPart, OpenError};
 use crate::journal::format::{CommitHeader, DirectoryItem, FrameHeader};
-use crate::journal::frame::Change;
+use crate::journal::frame::{Change, unknown_damage};
+use crate::journal::manifest::Segment;
+use crate::journal::segment::path;
 
 /// Information about one frame.
 pub(in crate::journal) struct Finding {
@@ -36,13 +38,27 @@ impl Finding {
     }
 }
 
+/// Verifies the header of the frame at `byte` of `segment`; `None` if it is damaged. Fails if a later release has
+/// written the frame.
+pub(super) fn known_header(segment: &Segment, byte: u64, frame: &[u8]) -> Result<Option<FrameHeader>, OpenError> {
+    let later_release = |unknown| OpenError::LaterRelease { path: path(segment.id), unknown };
+    if let Some(unknown) = FrameHeader::unknown_part(segment.nonce, byte, frame) {
+        return Err(later_release(unknown));
+    }
+    let Some(header) = FrameHeader::decode(segment.nonce, byte, frame) else { return Ok(None) };
+    if let Some(unknown) = unknown_damage(segment.nonce, &header, frame) {
+        return Err(later_release(unknown));
+    }
+    Ok(Some(header))
+}
+
 /// Examines every frame that a valid commit header lists.
 pub(in crate::journal) fn examine(
     scanner: &mut Scanner<'_>,
     byte: u64,
     header: &CommitHeader,
 ) -> Result<Vec<Finding>, OpenError> {
-    let nonce = scanner.segment().nonce;
+    let segment = scanner.segment();
     let commit = scanner.bytes(byte, header.length)?;
     let mut at = usize::try_from(header.frames_start()).unwrap_or(usize::MAX);
     let mut findings = Vec::new();
@@ -51,10 +67,10 @@ pub(in crate::journal) fn examine(
         // A frame that reaches beyond its commit yields no bytes, and so counts as a damaged header.
         let frame = commit.get(at..at.saturating_add(item.length as usize)).unwrap_or_default();
         let byte = byte + at as u64;
-        let whole = FrameHeader::decode(nonce, byte, frame).filter(|frame| {
+        let whole = known_header(&segment, byte, frame)?.filter(|frame| {
             frame.key == item.key && frame.kind.code() == item.kind && frame.frame_length() == u64::from(item.length)
         });
-        let finding = whole.and_then(|whole| Finding::of(nonce, byte, &whole, frame));
+        let finding = whole.and_then(|whole| Finding::of(segment.nonce, byte, &whole, frame));
         findings.push(finding.unwrap_or(Finding {
             key: item.key,
             byte,

@@ -11,12 +11,10 @@
 //! If this explains every byte of a region, only headers are lost. Otherwise frames of
 //! any replica may be missing.
 
-use super::finding::Finding;
+use super::finding::{Finding, known_header};
 use super::scan::Scanner;
 use crate::journal::error::OpenError;
-use crate::journal::format::{
-    COMMIT_HEADER, DIRECTORY_ITEM, FRAME_HEADER, FRAME_MAGIC, FrameHeader, SECTOR, whole_sectors,
-};
+use crate::journal::format::{COMMIT_HEADER, DIRECTORY_ITEM, FRAME_HEADER, FRAME_MAGIC, SECTOR, whole_sectors};
 
 /// Result of the search in a region.
 pub(in crate::journal) struct Rescued {
@@ -99,13 +97,13 @@ fn frame_at(scanner: &mut Scanner<'_>, byte: u64, to: u64, last: u64, before: u6
     if byte + FRAME_HEADER as u64 > to || scanner.bytes(byte, FRAME_MAGIC.len() as u64)? != FRAME_MAGIC {
         return Ok(None);
     }
-    let nonce = scanner.segment().nonce;
+    let segment = scanner.segment();
     let frame = scanner.bytes(byte, to - byte)?;
-    let Some(header) = FrameHeader::decode(nonce, byte, frame) else { return Ok(None) };
+    let Some(header) = known_header(&segment, byte, frame)? else { return Ok(None) };
     if header.sequence <= last || header.sequence >= before {
         return Ok(None);
     }
     let length = usize::try_from(header.frame_length()).expect("a frame was found in memory");
-    let finding = Finding::of(nonce, byte, &header, &frame[..length]);
+    let finding = Finding::of(segment.nonce, byte, &header, &frame[..length]);
     Ok(finding.map(|finding| Found { finding, sequence: header.sequence }))
 }

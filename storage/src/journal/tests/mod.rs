@@ -8,6 +8,7 @@ mod gc;
 mod golden;
 mod indexing;
 mod interleaved;
+mod later_release;
 mod model;
 mod plugged;
 mod preparation;
