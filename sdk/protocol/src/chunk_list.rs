@@ -107,8 +107,14 @@ pub struct ChunkList {
 
 /// A chunk is not the list that it should be.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("invalid chunk list: {0}")]
-pub struct ChunkListError(String);
+pub enum ChunkListError {
+    /// It is malformed, or has another level or size.
+    #[error("invalid chunk list: {0}")]
+    Invalid(String),
+    /// It has this higher version. That is no damage, because a chunk's hash is checked before it is decoded.
+    #[error("a chunk list has version {0}, and this build reads {VERSION}: it needs a later release of Quipu")]
+    Later(u8),
+}
 
 impl ChunkList {
     /// Creates a list without entries.
@@ -143,9 +149,14 @@ impl ChunkList {
     /// state.
     ///
     /// # Errors
-    /// Fails if the chunk is malformed, or has another level or size.
+    /// Fails if the chunk is malformed, has another level or size, or is of a later release.
     pub fn decode(chunk: &[u8], level: Level, bytes: u64) -> Result<Self, ChunkListError> {
-        let refuse = |reason: String| Err(ChunkListError(reason));
+        let refuse = |reason: String| Err(ChunkListError::Invalid(reason));
+        if let Some(&version) = chunk.first()
+            && version > VERSION
+        {
+            return Err(ChunkListError::Later(version));
+        }
         let Some((&[version, found, exponent], body)) = chunk.split_first_chunk::<HEADER_BYTES>() else {
             return refuse(format!("it has {} bytes: expected at least {HEADER_BYTES}", chunk.len()));
         };
@@ -226,5 +237,10 @@ mod tests {
         };
         let (before, after) = (ends((100..20_000).collect()), ends((1..20_000).collect()));
         assert!(before.len() >= 10 && after.ends_with(&before[3..]), "{before:?} {after:?}");
+    }
+
+    #[test]
+    fn list_of_a_higher_version_is_not_called_invalid() {
+        assert_eq!(ChunkList::decode(&[VERSION + 1], Level::List, 0), Err(ChunkListError::Later(VERSION + 1)));
     }
 }

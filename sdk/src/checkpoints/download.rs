@@ -175,7 +175,7 @@ impl CheckpointDownload {
             None => {
                 let now = u64::try_from(self.checkpoints.cluster.now().as_micros()).unwrap_or(u64::MAX).max(1);
                 let _ = self.transfer.began_micros.compare_exchange(0, now, Ordering::Relaxed, Ordering::Relaxed);
-                let data = self.fetch(chunk.hash, |data| (data.len() as u64 == chunk.bytes).then_some(data)).await?;
+                let data = self.fetch(chunk.hash, |data| with_size_of(chunk, data)).await?;
                 self.transfer.remaining.store(self.remaining_bytes().saturating_sub(chunk.bytes), Ordering::Relaxed);
                 data
             }
@@ -218,7 +218,8 @@ impl CheckpointDownload {
             Some(Some(list)) => (Level::List, *list),
             Some(None) => return Ok(()),
         };
-        let list = self.fetch(list.hash, |chunk| ChunkList::decode(&chunk, level, list.bytes).ok()).await?;
+        let decode = |chunk: Bytes| ChunkList::decode(&chunk, level, list.bytes).map_err(|error| error.to_string());
+        let list = self.fetch(list.hash, decode).await?;
         match &mut self.lists {
             None => self.lists = Some((list.chunk_size, list.entries.into())),
             Some((_, lists)) => {
@@ -245,8 +246,12 @@ impl CheckpointDownload {
         data
     }
 
-    /// Requests a chunk, checks its hash, and converts it with `accept`.
-    async fn fetch<T>(&self, hash: Digest, accept: impl FnOnce(Bytes) -> Option<T>) -> Result<T, CheckpointError> {
+    /// Requests a chunk, checks its hash, and converts it with `accept`, which may return a reason to refuse it.
+    async fn fetch<T>(
+        &self,
+        hash: Digest,
+        accept: impl FnOnce(Bytes) -> Result<T, String>,
+    ) -> Result<T, CheckpointError> {
         let Checkpoints { cluster, log, .. } = &self.checkpoints;
         let log_id = self.checkpoints.log_id().await?;
         // The session's report counts only the bytes of its records. The bytes of this download are added to it.
@@ -270,13 +275,12 @@ impl CheckpointDownload {
         let answer = answer?;
         self.transfer.received.fetch_add(answer.value.data.len() as u64, Ordering::Relaxed);
         let data = answer.value.data;
-        if Digest::of(&data) == hash
-            && let Some(accepted) = accept(data)
-        {
-            return Ok(accepted);
-        }
-        let violation = format!("the data of chunk {hash} do not match its hash or its list");
-        Err(RequestError::Protocol { address: answer.address, violation }.into())
+        let accepted = if Digest::of(&data) == hash {
+            accept(data)
+        } else {
+            Err(format!("the data of chunk {hash} do not match its hash"))
+        };
+        accepted.map_err(|violation| RequestError::Protocol { address: answer.address, violation }.into())
     }
 
     /// Recomputes the bytes that still have to come from the cluster: those of the chunks that no local copy has.
@@ -284,6 +288,14 @@ impl CheckpointDownload {
         let remote = self.chunks.iter().filter(|chunk| !self.local.contains_key(&chunk.hash));
         self.transfer.remaining.store(remote.map(|chunk| chunk.bytes).sum(), Ordering::Relaxed);
     }
+}
+
+/// Returns `data` if they have the size that the list states for `chunk`.
+fn with_size_of(chunk: ChunkRef, data: Bytes) -> Result<Bytes, String> {
+    if data.len() as u64 != chunk.bytes {
+        return Err(format!("chunk {} has {} bytes: its list says {}", chunk.hash, data.len(), chunk.bytes));
+    }
+    Ok(data)
 }
 
 /// Reads as many bytes as `chunk` has; `None` if they are not that chunk.

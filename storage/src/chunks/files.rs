@@ -10,6 +10,9 @@
 //! ```
 //!
 //! Numbers are little-endian. A file gets its name after its content was fsynced.
+//!
+//! The header has no checksum, so a flipped bit may look like another version. A file of a later version therefore
+//! begins with its magic number and version twice. It cannot be read, and does not count as damaged.
 
 use std::io::{self, ErrorKind};
 
@@ -93,6 +96,12 @@ impl Directory<'_> {
             content => content?,
         };
         let Some(content) = content.map(Bytes::from_owner) else { return Ok(Found::Missing) };
+        if let Some(version) = later_version(&content) {
+            let path = self.file(hash);
+            let reason =
+                format!("{path} has version {version}, and this build reads 1: it needs a later release of Quipu");
+            return Err(io::Error::new(ErrorKind::Unsupported, reason));
+        }
         Ok(data_of(content).filter(|data| Digest::of(data) == hash).map_or(Found::Damaged, Found::Intact))
     }
 
@@ -153,6 +162,13 @@ impl Directory<'_> {
         }
         Ok(names.len() <= limit)
     }
+}
+
+/// The version in the content of a file, if a later release has written it.
+fn later_version(content: &[u8]) -> Option<u32> {
+    let (prefix, rest) = content.split_at_checked(PREFIX.len())?;
+    let version = prefix.strip_prefix(b"QCHK")?.try_get_u32_le().ok()?;
+    (version > 1 && rest.starts_with(prefix)).then_some(version)
 }
 
 /// The data in the content of a file; `None` if its header is damaged.

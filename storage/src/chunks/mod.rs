@@ -135,7 +135,7 @@ impl ChunkStore {
         self.damaged.len()
     }
 
-    /// Reads a chunk and checks its hash; `None` if it is missing or damaged.
+    /// Reads a chunk and checks its hash; `None` if it is missing or damaged. Fails for a file of a later release.
     pub fn read(&mut self, log: LogId, hash: Digest) -> io::Result<Option<Bytes>> {
         match self.directory(log).read(hash)? {
             Found::Intact(data) => return Ok(Some(data)),

@@ -146,3 +146,27 @@ fn directory_that_was_removed_from_outside_is_created_again_by_the_next_check() 
     rig.confirm(1, "a").unwrap();
     assert_eq!([rig.collect(0, &[]), rig.collect(1, &[1]), rig.collect(1, &[])], [1, 1, 0]);
 }
+
+#[test]
+fn file_of_a_later_version_is_neither_damaged_nor_replaced() {
+    let mut rig = Rig::on(MemoryDisk::new(1));
+    rig.confirm(1, "abc").unwrap();
+    rig.disk.corrupt(&path("abc"), 0, &b"QCHK\x02\0\0\0".repeat(2));
+    let before = rig.disk.content(&path("abc"));
+
+    let error = rig.confirm(2, "abc").unwrap_err();
+
+    assert!(error.to_string().contains("a later release"), "{error}");
+    assert_eq!(rig.store.damaged_count(), 0);
+    assert_eq!(rig.disk.content(&path("abc")), before);
+}
+
+#[test]
+fn flipped_bit_in_the_version_of_a_file_is_damage() {
+    let mut rig = Rig::on(MemoryDisk::new(1));
+    rig.confirm(1, "abc").unwrap();
+    rig.disk.flip_bit(&path("abc"), 4, 1);
+
+    assert!(!rig.has("abc"));
+    assert_eq!(rig.store.damaged_count(), 1);
+}

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use quipu_objects::StoreError;
 use quipu_protocol::NodeId;
 use quipu_protocol::batch::BatchError;
+use quipu_protocol::chunk_list::ChunkListError;
+use quipu_protocol::lossless::Undecodable;
 use quipu_raft::group::ProposeError;
 use quipu_raft::types::RewriteRefusal;
 use quipu_state::log::ReadError;
@@ -49,6 +51,9 @@ pub enum ArchiveError {
     /// Batches or an index are not well-formed.
     #[error("{0}")]
     Invalid(String),
+    /// An index has a part that this build does not know. Its records are not lost.
+    #[error("the index of the archive cannot be read: {0}")]
+    LaterRelease(String),
     /// The object store has failed.
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -97,6 +102,24 @@ impl From<RewriteRefusal> for ArchiveError {
 impl From<BatchError> for ArchiveError {
     fn from(error: BatchError) -> Self {
         Self::invalid(error)
+    }
+}
+
+impl From<ChunkListError> for ArchiveError {
+    fn from(error: ChunkListError) -> Self {
+        match error {
+            ChunkListError::Invalid(_) => Self::invalid(error),
+            ChunkListError::Later(_) => Self::LaterRelease(error.to_string()),
+        }
+    }
+}
+
+impl From<Undecodable> for ArchiveError {
+    fn from(error: Undecodable) -> Self {
+        match error {
+            Undecodable::Malformed(_) => Self::invalid(error),
+            Undecodable::UnknownField => Self::LaterRelease(error.to_string()),
+        }
     }
 }
 

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use quipu_formats::stored::{self, Span};
 use quipu_protocol::chunk_list::{ChunkList, ChunkRef, ChunkSize, Level};
-use quipu_protocol::{Digest, Offset};
+use quipu_protocol::{Digest, Offset, lossless};
 use quipu_state::log::Archive;
 
 use super::error::ArchiveError;
@@ -94,13 +94,13 @@ impl ArchiveIndex {
         // The lists name the pages first, and then the chunks of the extents.
         let mut pages_left = archive.pages as usize;
         index.chunks.insert(root.hash);
-        for list in lists.map_err(ArchiveError::invalid)?.entries {
+        for list in lists?.entries {
             index.chunks.insert(list.hash);
             if pages_left == 0 {
                 continue;
             }
             let chunks = ChunkList::decode(&chunk(list.hash).await?, Level::List, list.bytes);
-            for page in chunks.map_err(ArchiveError::invalid)?.entries.into_iter().take(pages_left) {
+            for page in chunks?.entries.into_iter().take(pages_left) {
                 index.add_page(chunk(page.hash).await?)?;
                 index.chunks.insert(page.hash);
                 pages_left -= 1;
@@ -122,7 +122,8 @@ impl ArchiveIndex {
     }
 
     fn add_page(&mut self, page: Bytes) -> Result<(), ArchiveError> {
-        let page = stored::ArchivePage::decode(page).map_err(ArchiveError::invalid)?;
+        // Each rewrite of the archive encodes its extents again, and would drop an unknown field.
+        let page: stored::ArchivePage = lossless::decode(page)?;
         for extent in page.extents {
             self.extents.push(Extent::decode(extent)?);
         }
@@ -290,5 +291,16 @@ mod tests {
         assert_eq!(starts(4, 11), [6]);
         assert_eq!(starts(12, 8), [0; 0]);
         assert_eq!(index.extents_from(Offset::new(5))[0].span.start, 6, "an offset in a gap finds the next extent");
+    }
+
+    #[test]
+    fn page_with_an_unknown_field_is_refused_and_its_records_are_not_called_lost() {
+        let mut page = pages(&[stored_extent(0..1, "object")]).remove(0).to_vec();
+        prost::encoding::uint64::encode(999, &1, &mut page);
+
+        let error = ArchiveIndex::default().add_page(page.into()).unwrap_err();
+
+        assert!(error.to_string().contains("a later release"), "{error}");
+        assert!(!error.is_missing());
     }
 }
