@@ -112,6 +112,11 @@ impl BackupError {
         self.is_unreadable() && !self.is_about_keys()
     }
 
+    /// Returns true if an object is intact, and this build does not know its format.
+    pub(crate) const fn is_about_format(&self) -> bool {
+        matches!(self, Self::Format { .. } | Self::Store(StoreError::LaterRelease(_)))
+    }
+
     /// Returns true if the key file does not fit an object.
     pub(crate) const fn is_about_keys(&self) -> bool {
         matches!(self, Self::Store(StoreError::NoKey(_) | StoreError::WrongKey(_) | StoreError::NotEncrypted(_)))

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use prost::Message;
 use quipu_objects::StoreError;
 use quipu_protocol::Digest;
+use quipu_protocol::lossless::{self, Undecodable};
 
 use crate::error::BackupError;
 
@@ -27,10 +28,19 @@ pub(crate) fn open<M: Message + Default>(name: String, object: &[u8]) -> Result<
         _ => return Err(StoreError::Damaged(name).into()),
     };
     match content {
-        [FORMAT, message @ ..] => M::decode(message).map_err(|_| StoreError::Damaged(name).into()),
+        [FORMAT, message @ ..] => Ok(decode(name, Bytes::copy_from_slice(message))?),
         [found, ..] => Err(BackupError::Format { name, found: *found, expected: FORMAT }),
         [] => Err(StoreError::Damaged(name).into()),
     }
+}
+
+/// Decodes the `message` in the object `name`, whose hash was checked. An unknown field is an error: it may name parts
+/// that a prune has to keep, or something that a restore has to bring back.
+pub(crate) fn decode<M: Message + Default>(name: String, message: Bytes) -> Result<M, StoreError> {
+    lossless::decode(message).map_err(|error| match error {
+        Undecodable::Malformed(_) => StoreError::Damaged(name),
+        Undecodable::UnknownField => StoreError::LaterRelease(name),
+    })
 }
 
 #[cfg(test)]

@@ -15,6 +15,11 @@ pub enum StoreError {
     /// The object has other bytes than were written.
     #[error("the object {0} is damaged")]
     Damaged(String),
+    /// The object has a format or a field that this build does not know. That is no damage.
+    #[error(
+        "the object {0} has a format that this build does not know: it needs the later release of Quipu that has written it"
+    )]
+    LaterRelease(String),
     /// The object is encrypted, and there are no keys.
     #[error("the object {0} is encrypted: name its key file")]
     NoKey(String),

@@ -7,6 +7,9 @@
 //!
 //! HKDF-SHA-256 derives a key for each object from its random salt, as in Tink's AES-GCM-HKDF. No derived key is
 //! used twice, so the nonce can be 0. The object's name is authenticated too.
+//!
+//! The digit is the version. A flipped bit may turn it into another one, so an object of a later version begins with its
+//! four bytes twice, as in `QPE2QPE2`. Any other beginning is damage.
 
 use std::str::FromStr;
 
@@ -104,6 +107,9 @@ impl Keys {
         if object.starts_with(PLAIN) {
             return Ok(object.slice(PLAIN.len()..));
         }
+        if has_later_version(&object) {
+            return Err(StoreError::LaterRelease(name.to_owned()));
+        }
         if !object.starts_with(ENCRYPTED) || object.len() < DATA_AT {
             return Err(StoreError::Damaged(name.to_owned()));
         }
@@ -155,6 +161,12 @@ impl Key {
     }
 }
 
+/// Returns true if a later release has written `object`.
+fn has_later_version(object: &[u8]) -> bool {
+    let Some((start, rest)) = object.split_first_chunk() else { return false };
+    matches!(start, [b'Q', b'P', b'O' | b'E', b'2'..=b'9']) && rest.starts_with(start)
+}
+
 fn nonce() -> Nonce {
     Nonce::assume_unique_for_key([0; NONCE_LEN])
 }
@@ -187,6 +199,20 @@ mod tests {
     fn file_without_a_key_does_not_turn_encryption_off() {
         for text in ["", "# later\n", "password"] {
             assert!(text.parse::<Keys>().is_err());
+        }
+    }
+
+    #[test]
+    fn later_version_is_told_from_a_damaged_digit() {
+        for keys in [Keys::default(), keys(&[1])] {
+            for later in ["QPO2QPO2 data", "QPE3QPE3 data"] {
+                assert_eq!(keys.open("a", later.into()), Err(StoreError::LaterRelease("a".into())));
+            }
+            for bit in 0..8 {
+                let mut flipped = keys.seal("a", b"data").expect("is sealed").to_vec();
+                flipped[3] ^= 1 << bit;
+                assert_eq!(keys.open("a", flipped.into()), Err(StoreError::Damaged("a".into())), "bit {bit}");
+            }
         }
     }
 }

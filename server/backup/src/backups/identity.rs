@@ -212,10 +212,10 @@ impl Backups {
     /// Writes the identity of a store that has none.
     async fn establish_identity(&self) -> Result<Identity, BackupError> {
         // The store may have backups, and have lost only its identity. Reading the newest backup then shows whether the
-        // key file is the right one.
+        // key file is the right one. A backup of a later release leaves that open.
         if let Some(newest) = self.ids().await?.last()
             && let Err(error) = self.manifest(newest).await
-            && !error.concerns_one_object()
+            && (error.is_about_format() || !error.concerns_one_object())
         {
             return Err(error);
         }

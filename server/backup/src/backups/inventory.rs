@@ -147,7 +147,7 @@ impl Backups {
     }
 
     /// Reads all `parts`. Returns the error of each one that cannot be read, by its name. Fails if the store as a whole
-    /// does.
+    /// does, and for a part of a later release, which must not be noted as damaged.
     async fn read_all(&self, parts: &BTreeMap<String, Part>) -> Result<BTreeMap<String, StoreError>, BackupError> {
         (self.report)(Progress::Phase("verifying", size(parts.values())));
         let read = |part: Part| async move {
@@ -155,7 +155,9 @@ impl Backups {
             (self.report)(Progress::Bytes(part.bytes));
             match outcome {
                 Ok(_) => Ok(None),
-                Err(error @ (StoreError::Unavailable(_) | StoreError::Config(_))) => Err(error),
+                Err(error @ (StoreError::Unavailable(_) | StoreError::Config(_) | StoreError::LaterRelease(_))) => {
+                    Err(error)
+                }
                 Err(error) => Ok(Some((part.name, error))),
             }
         };

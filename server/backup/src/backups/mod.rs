@@ -23,7 +23,6 @@ mod transactions;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use prost::Message as _;
 use quipu_objects::{Store, StoreError};
 use quipu_sdk::Environment;
 
@@ -66,7 +65,7 @@ pub enum Progress {
 /// Outcome of reading a manifest, when the store itself has not failed.
 enum Lookup {
     Found(Manifest),
-    /// The manifest is damaged, or has another key or format.
+    /// The manifest is damaged, has another key, or is of a later release.
     Unreadable(BackupError),
     Missing,
 }
@@ -164,6 +163,6 @@ impl Backups {
 
     async fn read_records(&self, part: &Part) -> Result<Records, StoreError> {
         let object = self.read(part).await?;
-        Records::decode(object).map_err(|_| StoreError::Damaged(format!("{DATA}/{}", part.name)))
+        sealed::decode(format!("{DATA}/{}", part.name), object)
     }
 }

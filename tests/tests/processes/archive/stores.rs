@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 
+use quipu_sdk::Digest;
 use quipu_tests::Cluster;
 
 use super::{appends, back_up, files, quipu, reads, with_keys};
@@ -139,4 +140,45 @@ async fn change_of_the_key_names_each_backup_that_keeps_another_one() {
     rekey("ca").succeeds().await;
 
     with_keys(cluster, "c", quipu(cluster, store, ["backup", "verify"])).succeeds().await;
+}
+
+/// Rewrites a plain manifest as a later release would write it, with a field that this one does not know.
+fn add_later_field(manifest: &Path) {
+    let object = fs::read(manifest).expect("is read");
+    let (envelope, sealed) = object.split_at(4);
+    let field_15_with_1 = [15 << 3, 1];
+    let content = [&sealed[Digest::BYTES..], &field_15_with_1].concat();
+    fs::write(manifest, [envelope, Digest::of(&content).as_bytes(), &content].concat()).expect("is written");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_with_an_unknown_field_is_not_restored_and_keeps_all_parts() {
+    let cluster = &Cluster::start(1).await;
+    let store = &cluster.directory().join("store");
+    cluster.create("orders").await;
+    appends(cluster, "orders", "first\n").await;
+    back_up(cluster, store).await;
+    cluster.quipu(["log", "delete", "orders", "--yes"]).succeeds().await;
+    cluster.create("other").await;
+    let later = back_up(cluster, store).await;
+    let manifests = files(store);
+    add_later_field(manifests.iter().find(|file| file.ends_with(&later)).expect("a manifest"));
+    let parts = files(&store.join("data"));
+
+    quipu(cluster, store, ["restore", "--prefix", "restored-"]).is_refused().await.mentions("later release");
+    quipu(cluster, store, ["backup", "prune", "--keep", "1"]).is_refused().await.mentions(&later);
+    assert_eq!(files(&store.join("data")), parts);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn identity_of_a_later_release_is_not_overwritten() {
+    let cluster = &Cluster::start(1).await;
+    let store = &cluster.directory().join("store");
+    cluster.create("orders").await;
+    back_up(cluster, store).await;
+    let identity = store.join("backups/identity");
+    fs::write(&identity, "QPO2QPO2 and more").expect("is written");
+
+    quipu(cluster, store, ["backup", "create"]).is_refused().await.mentions("later release");
+    assert_eq!(fs::read_to_string(&identity).expect("is read"), "QPO2QPO2 and more");
 }

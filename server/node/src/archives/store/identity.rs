@@ -62,6 +62,8 @@ fn name_of(id: StoreId) -> String {
     format!("stores/{id}")
 }
 
+/// The sentence is a format, and must never be reworded: each node expects exactly these bytes in the stores that earlier
+/// releases have written, and calls any others damaged.
 fn content_of(id: StoreId) -> Bytes {
     format!("A cluster of Quipu recognizes its store by this object: {id}\n").into()
 }
@@ -275,5 +277,12 @@ mod tests {
         assert!(confirms(&[], 0, true) && confirms(&[1, 2], 2, false) && confirms(&[1, 2], 1, true));
         assert!(!confirms(&[], 1, false) && !confirms(&[1], 0, false));
         assert!(!confirms(&[1], 2, false) && !confirms(&[1, 2], 2, true));
+    }
+
+    #[test]
+    fn identity_has_a_stable_form() {
+        let id = StoreId::new(0xAB).expect("is not 0");
+        assert_eq!(name_of(id), "stores/00000000000000ab");
+        assert_eq!(content_of(id), "A cluster of Quipu recognizes its store by this object: 00000000000000ab\n");
     }
 }
