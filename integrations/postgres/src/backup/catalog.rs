@@ -9,9 +9,13 @@ use super::info::BackupInfo;
 use crate::log::WalLog;
 
 /// Returns the backups, oldest first. Reads about three chunks of each. Skips checkpoints that are not backups. Skips
-/// unreadable backups too, with a warning.
+/// unreadable backups too, and those of a later release, with a warning.
 pub async fn list(log: &WalLog) -> Result<Vec<BackupInfo>, BackupError> {
-    let mut backups: Vec<_> = readable_backups(log).await?.into_iter().map(|(_, backup)| backup).collect();
+    let Stored { readable, of_later_release } = stored_backups(log).await?;
+    for error in of_later_release {
+        tracing::warn!("ignoring a backup: {error}");
+    }
+    let mut backups: Vec<_> = readable.into_iter().map(|(_, backup)| backup).collect();
     // Sort by WAL position and not by offset. The two orders can differ after a fork, because a backup's first segment
     // may begin on the parent timeline.
     backups.sort_by_key(|backup| (backup.start, backup.id));
@@ -30,8 +34,9 @@ pub async fn delete(log: &WalLog, id: CheckpointId) -> Result<(), BackupError> {
     let (checkpoint_client, checkpoint) = find(log, id).await?;
     match read_summary(&checkpoint_client, checkpoint).await {
         Ok(None) => return Err(BackupError::Unknown(id)),
-        Err(error) if !is_unreadable(&error) => return Err(error),
-        Ok(Some(_)) | Err(_) => {}
+        Ok(Some(_)) | Err(BackupError::LaterRelease { .. }) => {}
+        Err(error) if is_unreadable(&error) => {}
+        Err(error) => return Err(error),
     }
     holds::check_unused(log, id).await?;
     checkpoint_client.delete(id).await?;
@@ -71,9 +76,14 @@ pub struct Trimmed {
     pub range: OffsetRange,
 }
 
-/// Deletes the WAL that neither a backup nor a hold needs.
+/// Deletes the WAL that neither a backup nor a hold needs. Fails if a backup is of a later release, because it is unknown
+/// which WAL that one needs.
 pub async fn trim(log: &WalLog) -> Result<Trimmed, BackupError> {
-    let (checkpoint, oldest) = readable_backups(log).await?.into_iter().next().ok_or(BackupError::NoBackup)?;
+    let Stored { readable, of_later_release } = stored_backups(log).await?;
+    if let Some(error) = of_later_release.into_iter().next() {
+        return Err(error);
+    }
+    let (checkpoint, oldest) = readable.into_iter().next().ok_or(BackupError::NoBackup)?;
     let mut end_of_trim = checkpoint.offset;
     let mut held_by = None;
     let holds = holds::active(log, "").await?;
@@ -88,16 +98,25 @@ pub async fn trim(log: &WalLog) -> Result<Trimmed, BackupError> {
     Ok(Trimmed { oldest, held_by, range })
 }
 
-/// Returns the readable backups with their checkpoints, in the order of their offsets.
-async fn readable_backups(log: &WalLog) -> Result<Vec<(Checkpoint, BackupInfo)>, BackupError> {
+/// The backups of a log that are not damaged.
+#[derive(Default)]
+struct Stored {
+    /// The readable backups with their checkpoints, in the order of their offsets.
+    readable: Vec<(Checkpoint, BackupInfo)>,
+    /// A [`BackupError::LaterRelease`] for each of the others.
+    of_later_release: Vec<BackupError>,
+}
+
+async fn stored_backups(log: &WalLog) -> Result<Stored, BackupError> {
     let checkpoint_client = log.client().checkpoints(log.reference());
     let mut checkpoints = checkpoint_client.list().await?;
     'listing: loop {
-        let mut backups = Vec::new();
+        let mut backups = Stored::default();
         for &checkpoint in &checkpoints {
             match read_summary(&checkpoint_client, checkpoint).await {
-                Ok(Some(backup)) => backups.push((checkpoint, backup)),
+                Ok(Some(backup)) => backups.readable.push((checkpoint, backup)),
                 Ok(None) => {}
+                Err(error @ BackupError::LaterRelease { .. }) => backups.of_later_release.push(error),
                 // The backup was deleted during the listing. A new one may have replaced it, so list them again.
                 Err(error @ BackupError::Checkpoint(CheckpointError::Gone { .. })) => {
                     checkpoints = checkpoint_client.list().await?;

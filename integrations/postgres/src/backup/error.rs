@@ -76,6 +76,14 @@ pub enum BackupError {
     /// The log has no backup.
     #[error("the log has no backup: take one with `backup`")]
     NoBackup,
+    /// A backup has a higher version of the format than this program reads.
+    #[error("backup {id} has the format version {version}: it needs the later release of Quipu that has written it")]
+    LaterRelease {
+        /// Id of the checkpoint.
+        id: CheckpointId,
+        /// Its version.
+        version: u8,
+    },
     /// A checkpoint has another format.
     #[error("backup {id} has an invalid {part}: another program or a later version has written it")]
     Malformed {

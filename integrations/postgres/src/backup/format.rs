@@ -102,6 +102,9 @@ pub(super) async fn read_summary(
     if magic != MAGIC {
         return Ok(None);
     }
+    if version > VERSION {
+        return Err(BackupError::LaterRelease { id: checkpoint.id, version });
+    }
     if version != VERSION {
         return Err(malformed("version"));
     }

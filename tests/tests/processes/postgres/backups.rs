@@ -169,12 +169,30 @@ async fn unreadable_backup_blocks_no_other_and_can_be_deleted() {
     ledger.add(&primary, 20).await;
     let (log, end) = (site.log().await, cluster.describe(LOG).await.range.end());
     let checkpoints = cluster.client().checkpoints(log.reference());
-    let of_version_2 = checkpoints.put(end, b"\0\0\0\0QUIPUPG\x02").await.expect("is committed").checkpoint.id;
+    let without_summary = checkpoints.put(end, b"\0\0\0\0QUIPUPG\x01").await.expect("is committed").checkpoint.id;
 
-    site.command(&["backup", "list"]).succeeds().await.mentions(&format!("ignoring backup {of_version_2}"));
+    site.command(&["backup", "list"]).succeeds().await.mentions(&format!("ignoring backup {without_summary}"));
     ledger.is_kept_by(&site.restored(&[]).await).await;
-    site.command(&["backup", "delete", &of_version_2.to_string()]).succeeds().await;
+    site.command(&["backup", "delete", &without_summary.to_string()]).succeeds().await;
     assert_eq!(checkpoints.list().await.expect("an answer").len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn trim_keeps_all_wal_while_a_backup_of_a_later_release_exists() {
+    let Some(postgres) = Installation::find() else { return };
+    let cluster = Cluster::start(1).await;
+    let site = Site::new(postgres, &cluster);
+    let (_primary, _receiver) = site.primary_with_backup(&[]).await;
+    let start = cluster.describe(LOG).await.range.start();
+    let checkpoints = cluster.client().checkpoints(site.log().await.reference());
+    let of_version_2 = checkpoints.put(start, b"\0\0\0\0QUIPUPG\x02").await.expect("is committed").checkpoint.id;
+
+    site.command(&["backup", "list"]).succeeds().await.mentions("later release");
+    site.command(&["backup", "trim"]).is_refused().await.mentions("later release");
+    assert_eq!(cluster.describe(LOG).await.range.start(), start);
+
+    site.command(&["backup", "delete", &of_version_2.to_string()]).succeeds().await;
+    site.command(&["backup", "trim"]).succeeds().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
