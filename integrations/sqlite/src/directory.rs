@@ -201,5 +201,5 @@ fn read_label(path: &Path) -> io::Result<Option<Label>> {
     };
     let mut bytes = Vec::new();
     file.take(label::FILE_BYTES as u64).read_to_end(&mut bytes)?;
-    Ok(Label::decode(&bytes))
+    Label::decode(&bytes)
 }

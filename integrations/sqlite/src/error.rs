@@ -173,6 +173,9 @@ impl From<Failure> for Error {
     }
 }
 
+/// End of the message for a record or a checkpoint with another magic number.
+pub(crate) const OTHER_WRITER: &str = "Another program or a later release of Quipu has written it";
+
 /// Returns the error for bytes that break their format.
 pub(crate) fn invalid(message: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, message)

@@ -7,10 +7,15 @@
 //!
 //! The label's file contains two copies of these 512 bytes. So the origin of the database is still known if one sector
 //! is damaged.
+//!
+//! A later version has another magic number, and keeps the size and the checksum. So it is not mistaken for damage.
+
+use std::io;
 
 use quipu_sdk::{ClusterId, Digest, LogId, LogName, Offset, ResyncPosition};
 use twox_hash::XxHash3_64;
 
+use crate::error::invalid;
 use crate::pages::Summary;
 
 const MAGIC: [u8; 4] = *b"QSL1";
@@ -46,18 +51,22 @@ impl Label {
         bytes.repeat(COPIES)
     }
 
-    /// Returns the first intact label in the content of its `file`.
-    pub(crate) fn decode(file: &[u8]) -> Option<Self> {
+    /// Returns the first intact label in the content of its `file`. Fails if a later release has written it.
+    pub(crate) fn decode(file: &[u8]) -> io::Result<Option<Self>> {
         let (copies, _) = file.as_chunks();
-        copies.iter().find_map(Self::decode_one)
+        let Some(content) = copies.iter().find_map(intact_content) else { return Ok(None) };
+        let (magic, fields) = content.split_at(MAGIC.len());
+        if magic != MAGIC {
+            return Err(invalid(format!(
+                "its label begins with \"{}\", and this build reads \"QSL1\": it needs the later release of Quipu that \
+                 has written it",
+                magic.escape_ascii()
+            )));
+        }
+        Ok(Self::decode_fields(fields))
     }
 
-    fn decode_one(bytes: &[u8; LABEL_BYTES]) -> Option<Self> {
-        let (content, hash) = bytes.split_at(CONTENT_BYTES);
-        if XxHash3_64::oneshot(content).to_be_bytes() != hash {
-            return None;
-        }
-        let mut rest = content.strip_prefix(&MAGIC)?;
+    fn decode_fields(mut rest: &[u8]) -> Option<Self> {
         let cluster = ClusterId::new(u64::from_be_bytes(take(&mut rest)?));
         let log = LogId::new(u64::from_be_bytes(take(&mut rest)?));
         let next = Offset::new(u64::from_be_bytes(take(&mut rest)?));
@@ -72,6 +81,12 @@ impl Label {
         let position = ResyncPosition { cluster, log, next, last_record };
         Some(Self { log: name, position, summary: Summary { pages, checksum } })
     }
+}
+
+/// Returns the bytes before the checksum of one copy; `None` if they are damaged.
+fn intact_content(copy: &[u8; LABEL_BYTES]) -> Option<&[u8]> {
+    let (content, hash) = copy.split_at(CONTENT_BYTES);
+    (XxHash3_64::oneshot(content).to_be_bytes() == hash).then_some(content)
 }
 
 fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
@@ -94,9 +109,20 @@ mod tests {
         for at in 0..LABEL_BYTES {
             let mut bytes = label.encode();
             bytes[at] ^= 1;
-            assert_eq!(Label::decode(&bytes).as_ref(), Some(&label));
+            assert_eq!(Label::decode(&bytes).unwrap().as_ref(), Some(&label));
             bytes[at + LABEL_BYTES] ^= 1;
-            assert_eq!(Label::decode(&bytes), None);
+            assert_eq!(Label::decode(&bytes).unwrap(), None);
         }
+    }
+
+    #[test]
+    fn label_of_a_later_release_does_not_count_as_missing() {
+        let mut copy = b"QSL2".to_vec();
+        copy.resize(CONTENT_BYTES, 7);
+        copy.extend(XxHash3_64::oneshot(&copy).to_be_bytes());
+
+        let error = Label::decode(&copy.repeat(COPIES)).unwrap_err();
+
+        assert!(error.to_string().contains("later release"), "{error}");
     }
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use quipu_sdk::{BoxError, Image, Offset, ReadRecord, ResyncPosition, StateMachine};
 
-use crate::error::{Error, invalid};
+use crate::error::{Error, OTHER_WRITER, invalid};
 use crate::file::{DatabaseFile, Staged, empty_database};
 use crate::limits::MAX_GROUP_RECORDS;
 use crate::pages::{Hashes, Summary};
@@ -146,7 +146,8 @@ impl StateMachine for Machine {
     fn restore(&mut self, input: &mut dyn Read) -> Result<(), BoxError> {
         let magic = read_word(input)?;
         if magic != MAGIC {
-            return Err(format!("a checkpoint begins with \"{}\": expected \"QSC2\"", magic.escape_ascii()).into());
+            let start = magic.escape_ascii();
+            return Err(format!("a checkpoint begins with \"{start}\": expected \"QSC2\". {OTHER_WRITER}").into());
         }
         // The checkpoint replaces all records that have not been written yet.
         self.finished.clear();

@@ -13,7 +13,7 @@ use std::io;
 
 use quipu_sdk::Bytes;
 
-use crate::error::invalid;
+use crate::error::{OTHER_WRITER, invalid};
 use crate::limits::{MAX_GROUP_RECORDS, PAGE_BYTES, RECORD_PAGES};
 use crate::pages::Summary;
 
@@ -67,7 +67,7 @@ impl Record {
     pub(crate) fn decode(bytes: Bytes) -> io::Result<Self> {
         if !bytes.starts_with(&MAGIC) {
             let start = bytes[..bytes.len().min(MAGIC.len())].escape_ascii();
-            return Err(invalid(format!("a record begins with \"{start}\": expected \"QSQ2\"")));
+            return Err(invalid(format!("a record begins with \"{start}\": expected \"QSQ2\". {OTHER_WRITER}")));
         }
         let length = bytes.len();
         let has_whole_pages = length > HEADER_BYTES && (length - HEADER_BYTES).is_multiple_of(ENTRY_BYTES);
