@@ -7,8 +7,11 @@
 //!   cyd      a1    b2    77    e5     cyd is the minority, since one of the offsets 200..300
 //! ```
 //!
-//! A report has the replica's interval between two comparisons, as 8 bytes of milliseconds. Then it has 24 bytes for each
-//! hash, oldest first: the offset, and the first 16 bytes of the fingerprint's BLAKE3 hash. Numbers are little-endian.
+//! A report begins with one byte for its version. The replica's interval between two comparisons follows, as 8 bytes of
+//! milliseconds. Then it has 24 bytes for each hash, oldest first: the offset, and the first 16 bytes of the
+//! fingerprint's BLAKE3 hash. Numbers are little-endian.
+//!
+//! Another version may hash the same state differently. So only the reports of one version are compared.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufWriter};
@@ -18,6 +21,7 @@ use quipu_protocol::{Offset, OffsetRange};
 
 use super::machine::Image;
 
+const VERSION: u8 = 1;
 /// Number of hashes in a report.
 const KEPT_HASHES: usize = 32;
 const NUMBER_BYTES: usize = 8;
@@ -124,7 +128,8 @@ impl Hashes {
 
     pub(super) fn encode(&self) -> Vec<u8> {
         let interval_ms = u64::try_from(self.interval.as_millis()).unwrap_or(u64::MAX);
-        let mut bytes = interval_ms.to_le_bytes().to_vec();
+        let mut bytes = vec![VERSION];
+        bytes.extend(interval_ms.to_le_bytes());
         for (offset, hash) in &self.by_offset {
             bytes.extend(offset.get().to_le_bytes());
             bytes.extend(hash);
@@ -132,17 +137,18 @@ impl Hashes {
         bytes
     }
 
-    /// Decodes a report. Never fails: a truncated report yields the hashes that are complete.
-    pub(super) fn decode(bytes: &[u8]) -> Self {
-        let Some((interval_ms, entries)) = bytes.split_first_chunk::<NUMBER_BYTES>() else { return Self::default() };
+    /// Decodes a report; `None` if it has another version, or no interval. A truncated report yields the hashes that
+    /// are complete.
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        let (interval_ms, entries) = bytes.strip_prefix(&[VERSION])?.split_first_chunk::<NUMBER_BYTES>()?;
         let (entries, _) = entries.as_chunks();
         let decode = |entry: &[u8; NUMBER_BYTES + HASH_BYTES]| {
             Some((Offset::new(u64::from_le_bytes(*entry.first_chunk()?)), *entry.last_chunk()?))
         };
-        Self {
+        Some(Self {
             interval: Duration::from_millis(u64::from_le_bytes(*interval_ms)),
             by_offset: entries.iter().filter_map(decode).collect(),
-        }
+        })
     }
 }
 
@@ -194,6 +200,13 @@ mod tests {
         let many = hashes(&"a".repeat(100));
         assert_eq!(many.by_offset.keys().next(), Some(&Offset::new(6_900)));
         assert!(many.encode().len() <= 1024);
-        assert_eq!(Hashes::decode(&many.encode()), many);
+        assert_eq!(Hashes::decode(&many.encode()), Some(many));
+    }
+
+    #[test]
+    fn report_of_another_version_has_no_hashes_to_compare() {
+        let mut report = hashes("abc").encode();
+        report[0] = VERSION + 1;
+        assert_eq!(Hashes::decode(&report), None);
     }
 }

@@ -142,10 +142,10 @@ pub(super) fn unless_denied(outcome: Result<(), CursorError>) -> Result<(), Curs
     }
 }
 
-/// Returns the reported hashes, by their voters.
+/// Returns the reported hashes, by their voters. Leaves out the reports of other versions.
 pub(in crate::replica) fn hashes_in(reports: &[StateReport]) -> BTreeMap<String, Hashes> {
     let of_hashes = reports.iter().filter(|report| report.kind == StateReportKind::Hashes);
-    of_hashes.map(|report| (report.author.clone(), Hashes::decode(&report.content))).collect()
+    of_hashes.filter_map(|report| Some((report.author.clone(), Hashes::decode(&report.content)?))).collect()
 }
 
 /// Joins a new `verdict` with the `reported` divergences that nobody has resolved.
