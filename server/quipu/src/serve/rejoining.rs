@@ -11,6 +11,9 @@
 //! cluster refuse the node until an operator resumes it.
 //!
 //! The first mark names the data that it is for. So it cannot delete other data that an operator has put in their place.
+//!
+//! A later release may have files that [`DATA`] lacks. It has raised the level in the identity before it wrote them. This
+//! build then cannot decode the identity, and so deletes nothing.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write as _};
