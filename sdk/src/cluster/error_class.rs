@@ -90,7 +90,7 @@ pub(crate) fn of_status(address: &str, status: &Status) -> Failure {
         | Code::Unimplemented
         | Code::DataLoss
         | Code::Unauthenticated => {
-            let error = v1::Error { message: format!("{}: {}", status.code(), status.message()), kind: None };
+            let error = v1::Error::without_kind(format!("{}: {}", status.code(), status.message()), Changed::Nothing);
             Failure { attempt: attempt(), ..of_error(address, error) }
         }
     }
@@ -99,10 +99,8 @@ pub(crate) fn of_status(address: &str, status: &Status) -> Failure {
 /// Classifies an error that a node has returned.
 pub(crate) fn of_error(address: &str, error: v1::Error) -> Failure {
     let attempt = FailedAttempt::Declined { address: address.to_owned(), message: error.message.clone() };
-    // Errors of a kind that this client does not know are not retried.
-    let kind = error.kind.as_ref().map(Kind::refusal);
-    let retry = kind.map_or(Retry::Never, |kind| kind.retry);
-    let maybe_done = kind.is_some_and(|kind| kind.changed == Changed::Unknown);
+    let retry = error.helpful_retry();
+    let maybe_done = error.effect() == Changed::Unknown;
     let (leader, others) = match &error.kind {
         Some(Kind::NotLeader(v1::NotLeader { address, replicas, .. })) => (address.clone(), addresses(replicas)),
         Some(Kind::NoSuchReplica(v1::NoSuchReplica { replicas, .. })) => (String::new(), addresses(replicas)),

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
+use quipu_protocol::refusals::Changed;
 use quipu_protocol::trace::TraceContext;
 use quipu_protocol::v1::append_response::Outcome;
 use quipu_protocol::v1::cluster_client::ClusterClient;
@@ -218,8 +219,8 @@ impl Driver {
                 Err(status) => return StreamEnd::Failed(error_class::of_status(address, &status)),
             };
             let now = self.cluster.now();
-            match answer.outcome {
-                Some(Outcome::Appended(appended)) => {
+            match answer.outcome.unwrap_or_else(unknown_outcome) {
+                Outcome::Appended(appended) => {
                     if let Err(failure) = self.on_appended(address, answer.request, &appended, now) {
                         return StreamEnd::Failed(failure);
                     }
@@ -228,7 +229,7 @@ impl Driver {
                         confirmed = true;
                     }
                 }
-                Some(Outcome::Error(error)) => {
+                Outcome::Error(error) => {
                     let failure = error_class::of_error(address, error);
                     if let ErrorClass::Permanent(refusal) = &failure.class {
                         let (refused, awaits_answer) = self
@@ -258,8 +259,6 @@ impl Driver {
                         }
                     }
                 }
-                // Without an outcome, the batch fails at its deadline.
-                None => {}
             }
             if self.shared.is_over() {
                 return StreamEnd::Over;
@@ -363,4 +362,11 @@ impl Drop for Driver {
         let now = self.cluster.now();
         self.shared.change(|queue| queue.fail_all(&AppendError::NotSent(SendError::Closed), now));
     }
+}
+
+/// Stands in for an outcome that a later release has added. A retry would get the same answer, and the batch may have
+/// been appended.
+fn unknown_outcome() -> Outcome {
+    let message = "the answer has an outcome that this client does not know: upgrade the client".to_owned();
+    Outcome::Error(v1::Error::without_kind(message, Changed::Unknown))
 }

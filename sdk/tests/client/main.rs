@@ -6,6 +6,7 @@ mod deleted_logs;
 mod examples;
 mod holds;
 mod interface;
+mod later_nodes;
 mod producing;
 mod reading;
 mod requests;

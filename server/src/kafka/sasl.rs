@@ -115,7 +115,7 @@ impl Login {
         let request: sasl_authenticate::Request = decode_request(header, body, 0)?;
         let outcome = match self.advance(shared, &request.auth_bytes).await {
             Ok(token) => Ok(token),
-            Err(v1::Error { kind: Some(Kind::Unauthenticated(_)), message }) => {
+            Err(v1::Error { kind: Some(Kind::Unauthenticated(_)), message, .. }) => {
                 self.step = Step::Failed(message.clone());
                 Err(Failure::new(ErrorCode::SASL_AUTHENTICATION_FAILED, message))
             }

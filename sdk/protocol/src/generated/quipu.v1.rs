@@ -9,101 +9,163 @@ pub struct Error {
     /// Text for users. Names the limit or the reason.
     #[prost(string, tag = "1")]
     pub message: ::prost::alloc::string::String,
+    /// The retry that helps. It follows from the kind, and serves a client that does not know
+    /// the kind.
+    #[prost(enumeration = "error::Retry", tag = "2")]
+    pub retry: i32,
+    /// True if the request may have been carried out, or may yet be. It follows from the kind too.
+    #[prost(bool, tag = "3")]
+    pub may_have_changed: bool,
     /// Kind, for programs. Unset if the client does not know the kind yet.
     #[prost(
         oneof = "error::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43"
+        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45"
     )]
     pub kind: ::core::option::Option<error::Kind>,
 }
 /// Nested message and enum types in `Error`.
 pub mod error {
+    /// Node at which a retry of the same request helps. A client does not retry after a value
+    /// that it does not know.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Retry {
+        Unspecified = 0,
+        /// None: the request is refused again.
+        Never = 1,
+        /// The node that has refused, after a wait.
+        Later = 2,
+        /// The leader of the log.
+        Leader = 3,
+        /// A node that has another replica of the log.
+        OtherReplica = 4,
+        /// Any other node.
+        OtherNode = 5,
+    }
+    impl Retry {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "RETRY_UNSPECIFIED",
+                Self::Never => "RETRY_NEVER",
+                Self::Later => "RETRY_LATER",
+                Self::Leader => "RETRY_LEADER",
+                Self::OtherReplica => "RETRY_OTHER_REPLICA",
+                Self::OtherNode => "RETRY_OTHER_NODE",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "RETRY_UNSPECIFIED" => Some(Self::Unspecified),
+                "RETRY_NEVER" => Some(Self::Never),
+                "RETRY_LATER" => Some(Self::Later),
+                "RETRY_LEADER" => Some(Self::Leader),
+                "RETRY_OTHER_REPLICA" => Some(Self::OtherReplica),
+                "RETRY_OTHER_NODE" => Some(Self::OtherNode),
+                _ => None,
+            }
+        }
+    }
     /// Kind, for programs. Unset if the client does not know the kind yet.
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Kind {
-        #[prost(message, tag = "2")]
-        NotLeader(super::NotLeader),
-        #[prost(message, tag = "3")]
-        UnknownLog(super::UnknownLog),
         #[prost(message, tag = "4")]
-        LogExists(::prost::alloc::boxed::Box<super::LogExists>),
+        NotLeader(super::NotLeader),
         #[prost(message, tag = "5")]
-        InvalidArgument(super::InvalidArgument),
+        UnknownLog(super::UnknownLog),
         #[prost(message, tag = "6")]
-        BadBatch(super::BadBatch),
+        LogExists(::prost::alloc::boxed::Box<super::LogExists>),
         #[prost(message, tag = "7")]
-        TooLarge(super::TooLarge),
+        InvalidArgument(super::InvalidArgument),
         #[prost(message, tag = "8")]
-        Overloaded(super::Overloaded),
+        BadBatch(super::BadBatch),
         #[prost(message, tag = "9")]
-        OutOfRange(super::OutOfRange),
+        TooLarge(super::TooLarge),
         #[prost(message, tag = "10")]
-        TooFewNodes(super::TooFewNodes),
+        Overloaded(super::Overloaded),
         #[prost(message, tag = "11")]
-        UnknownProducer(super::UnknownProducer),
+        OutOfRange(super::OutOfRange),
         #[prost(message, tag = "12")]
-        ProducerFenced(super::ProducerFenced),
+        TooFewNodes(super::TooFewNodes),
         #[prost(message, tag = "13")]
-        OutOfSequence(super::OutOfSequence),
+        UnknownProducer(super::UnknownProducer),
         #[prost(message, tag = "14")]
-        OutcomeUnknown(super::OutcomeUnknown),
+        ProducerFenced(super::ProducerFenced),
         #[prost(message, tag = "15")]
-        Unavailable(super::Unavailable),
+        OutOfSequence(super::OutOfSequence),
         #[prost(message, tag = "16")]
-        Damaged(super::Damaged),
+        OutcomeUnknown(super::OutcomeUnknown),
         #[prost(message, tag = "17")]
-        NoSuchReplica(super::NoSuchReplica),
+        Unavailable(super::Unavailable),
         #[prost(message, tag = "18")]
-        NotAccepted(super::NotAccepted),
+        Damaged(super::Damaged),
         #[prost(message, tag = "19")]
-        RecordsLost(super::RecordsLost),
+        NoSuchReplica(super::NoSuchReplica),
         #[prost(message, tag = "20")]
-        NoSpace(super::NoSpace),
+        NotAccepted(super::NotAccepted),
         #[prost(message, tag = "21")]
-        Fenced(super::Fenced),
+        RecordsLost(super::RecordsLost),
         #[prost(message, tag = "22")]
-        EpochAhead(super::EpochAhead),
+        NoSpace(super::NoSpace),
         #[prost(message, tag = "23")]
-        WriterRequired(super::WriterRequired),
+        Fenced(super::Fenced),
         #[prost(message, tag = "24")]
-        OffsetMismatch(super::OffsetMismatch),
+        EpochAhead(super::EpochAhead),
         #[prost(message, tag = "25")]
-        EpochMismatch(super::EpochMismatch),
+        WriterRequired(super::WriterRequired),
         #[prost(message, tag = "26")]
-        UnknownReaderGroup(super::UnknownReaderGroup),
+        OffsetMismatch(super::OffsetMismatch),
         #[prost(message, tag = "27")]
-        UnknownReaderMember(super::UnknownReaderMember),
+        EpochMismatch(super::EpochMismatch),
         #[prost(message, tag = "28")]
-        OtherPattern(super::OtherPattern),
+        UnknownReaderGroup(super::UnknownReaderGroup),
         #[prost(message, tag = "29")]
-        NoMatchingLogs(super::NoMatchingLogs),
+        UnknownReaderMember(super::UnknownReaderMember),
         #[prost(message, tag = "30")]
-        CursorRefused(super::CursorRefused),
+        OtherPattern(super::OtherPattern),
         #[prost(message, tag = "31")]
-        TooStale(super::TooStale),
+        NoMatchingLogs(super::NoMatchingLogs),
         #[prost(message, tag = "32")]
-        NotYetApplied(super::NotYetApplied),
+        CursorRefused(super::CursorRefused),
         #[prost(message, tag = "33")]
-        RecordsHeld(super::RecordsHeld),
+        TooStale(super::TooStale),
         #[prost(message, tag = "34")]
-        OtherCluster(super::OtherCluster),
+        NotYetApplied(super::NotYetApplied),
         #[prost(message, tag = "35")]
-        CheckpointRefused(super::CheckpointRefused),
+        RecordsHeld(super::RecordsHeld),
         #[prost(message, tag = "36")]
-        Unauthenticated(super::Unauthenticated),
+        OtherCluster(super::OtherCluster),
         #[prost(message, tag = "37")]
-        PermissionDenied(super::PermissionDenied),
+        CheckpointRefused(super::CheckpointRefused),
         #[prost(message, tag = "38")]
-        Throttled(super::Throttled),
+        Unauthenticated(super::Unauthenticated),
         #[prost(message, tag = "39")]
-        QuotaExceeded(super::QuotaExceeded),
+        PermissionDenied(super::PermissionDenied),
         #[prost(message, tag = "40")]
-        UnknownUser(super::UnknownUser),
+        Throttled(super::Throttled),
         #[prost(message, tag = "41")]
-        UserExists(super::UserExists),
+        QuotaExceeded(super::QuotaExceeded),
         #[prost(message, tag = "42")]
-        TransactionRefused(super::TransactionRefused),
+        UnknownUser(super::UnknownUser),
         #[prost(message, tag = "43")]
+        UserExists(super::UserExists),
+        #[prost(message, tag = "44")]
+        TransactionRefused(super::TransactionRefused),
+        #[prost(message, tag = "45")]
         UpgradeBlocked(super::UpgradeBlocked),
     }
 }

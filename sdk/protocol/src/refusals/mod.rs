@@ -2,7 +2,8 @@
 //! effect, and its message.
 //!
 //! Each row generates the constructor of a [`v1::Error`], and determines the status that the error travels in, its
-//! `reason` in the metrics of a node, and the next step of a client.
+//! `reason` in the metrics of a node, and the next step of a client. The error carries the retry and the effect as
+//! fields too, for the clients of an earlier release, which lack the row.
 //!
 //! To add a refusal, add its message and its number in `Error.kind` to `error.proto`, generate the
 //! code, and add a row.
@@ -21,7 +22,7 @@ pub(crate) mod tests;
 use tonic::Code;
 
 use crate::v1::cursor_refused::Reason;
-use crate::v1::error::Kind;
+use crate::v1::error::{Kind, Retry as WireRetry};
 use crate::{
     ByteCount, CheckpointId, ClusterId, ClusterLevel, LogConfig, NodeId, Offset, OffsetRange, ProducerEpoch,
     ProducerId, Sequence, WriterEpoch, v1,
@@ -54,6 +55,28 @@ pub enum Retry {
     OtherReplica,
     /// Any other node.
     OtherNode,
+}
+
+impl Retry {
+    const fn on_wire(self) -> WireRetry {
+        match self {
+            Self::Never => WireRetry::Never,
+            Self::Later => WireRetry::Later,
+            Self::Leader => WireRetry::Leader,
+            Self::OtherReplica => WireRetry::OtherReplica,
+            Self::OtherNode => WireRetry::OtherNode,
+        }
+    }
+
+    const fn from_wire(retry: WireRetry) -> Self {
+        match retry {
+            WireRetry::Unspecified | WireRetry::Never => Self::Never,
+            WireRetry::Later => Self::Later,
+            WireRetry::Leader => Self::Leader,
+            WireRetry::OtherReplica => Self::OtherReplica,
+            WireRetry::OtherNode => Self::OtherNode,
+        }
+    }
 }
 
 /// Possible effect of a refused request.
@@ -409,6 +432,41 @@ impl v1::Error {
     }
 
     fn new(message: impl ToString, kind: Kind) -> Self {
-        Self { message: shortened(message.to_string()), kind: Some(kind) }
+        let refusal = kind.refusal();
+        Self {
+            message: shortened(message.to_string()),
+            retry: refusal.retry.on_wire().into(),
+            may_have_changed: refusal.changed == Changed::Unknown,
+            kind: Some(kind),
+        }
+    }
+
+    /// Creates an error without a kind, which no retry mends. Clients describe with it an answer that they cannot use.
+    pub fn without_kind(message: String, changed: Changed) -> Self {
+        Self {
+            message,
+            retry: Retry::Never.on_wire().into(),
+            may_have_changed: changed == Changed::Unknown,
+            kind: None,
+        }
+    }
+
+    /// Node at which a retry helps. For a kind that this build does not know, the sender's statement decides.
+    pub fn helpful_retry(&self) -> Retry {
+        match &self.kind {
+            Some(kind) => kind.refusal().retry,
+            None => Retry::from_wire(self.retry()),
+        }
+    }
+
+    /// Possible effect of the request. For a kind that this build does not know, the sender's statement decides.
+    pub fn effect(&self) -> Changed {
+        // Every node sets `retry`. Without it, `may_have_changed` is no statement either.
+        let has_statement = self.retry != i32::from(WireRetry::Unspecified);
+        match &self.kind {
+            Some(kind) => kind.refusal().changed,
+            None if has_statement && !self.may_have_changed => Changed::Nothing,
+            None => Changed::Unknown,
+        }
     }
 }

@@ -90,3 +90,20 @@ fn long_messages_are_shortened_between_characters() {
     assert!(status.message().len() <= MAX_MESSAGE_BYTES + '…'.len_utf8());
     assert!(status.details().len() < 4 * MAX_MESSAGE_BYTES);
 }
+
+#[test]
+fn client_that_lacks_a_kind_finds_its_retry_and_its_effect() {
+    for error in one_of_each_kind() {
+        let refusal = error.kind.as_ref().expect("has a kind").refusal();
+        let as_decoded_earlier = v1::Error { kind: None, ..error };
+        assert_eq!(as_decoded_earlier.helpful_retry(), refusal.retry, "{}", refusal.name);
+        assert_eq!(as_decoded_earlier.effect(), refusal.changed, "{}", refusal.name);
+    }
+}
+
+#[test]
+fn error_that_states_nothing_is_not_retried_and_may_have_changed_something() {
+    let error = v1::Error::default();
+    assert_eq!(error.helpful_retry(), Retry::Never);
+    assert_eq!(error.effect(), Changed::Unknown);
+}

@@ -64,7 +64,7 @@ impl SendQueue {
         let is_oldest = position == 0;
         let kind = refusal.error.kind.as_ref();
         let expected_end = self.sent[position].batch.expected_end;
-        if kind.is_some_and(|kind| kind.refusal().changed == Changed::Nothing) {
+        if refusal.error.effect() == Changed::Nothing {
             self.sent[position].unconfirmed -= 1;
         }
         // An earlier copy of the batch got no definite answer, and may have been appended.

@@ -143,8 +143,8 @@ async fn redeem(
         Err(_) => return Ok(Attempt::Failed { cause: format!("no answer within {ANSWER_TIMEOUT:?}") }),
     };
     match v1::Error::from_status(&status) {
-        Some(v1::Error { kind: Some(kind), message }) if kind.refusal().retry == Retry::Never => {
-            Err(JoinError::Refused { address: address.to_owned(), message })
+        Some(error) if error.helpful_retry() == Retry::Never => {
+            Err(JoinError::Refused { address: address.to_owned(), message: error.message })
         }
         _ => Ok(Attempt::Failed { cause: transport::cause_of(&status) }),
     }

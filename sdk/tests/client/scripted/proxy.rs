@@ -35,6 +35,8 @@ pub(crate) enum OnAppend {
     LandAndAnswerLate,
     /// Append it, then break the stream without an answer.
     LandAndBreak,
+    /// Append it, and answer with an outcome that the client does not know.
+    LandWithLaterOutcome,
     /// Break the stream without appending it.
     Break,
     /// Store it for later, without an answer: it becomes a straggler.
@@ -172,6 +174,12 @@ impl Proxy {
                         continue;
                     }
                     OnAppend::LandAndBreak => return drop(self.land(asked).await),
+                    OnAppend::LandWithLaterOutcome => {
+                        self.land(asked).await;
+                        in_flight -= 1;
+                        let _ = answers.send(v1::AppendResponse { request, outcome: None });
+                        continue;
+                    }
                     OnAppend::Break => return,
                     OnAppend::Hold => {
                         self.update(|script| script.stragglers.push(asked));
