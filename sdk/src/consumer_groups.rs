@@ -62,6 +62,8 @@ pub enum ConsumerGroupState {
     CompletingRebalance,
     /// Each member has its assignment.
     Stable,
+    /// A state of a later release, which this client does not know.
+    Unknown,
 }
 
 /// A member of a consumer group.

@@ -46,6 +46,8 @@ pub enum NodePhase {
     Drained,
     /// It is being drained, and leaves the cluster then.
     Removing,
+    /// A phase of a later release, which this client does not know.
+    Unknown,
 }
 
 /// A replica that is moved, added or dropped. A group has one move at a time.
@@ -161,6 +163,8 @@ pub enum RebalanceGoal {
     Bytes,
     /// Changes the preferred leader, and moves no replica.
     Leaders,
+    /// A goal of a later release, which this client does not know.
+    Unknown,
 }
 
 /// Effect of a [`RebalancePlan`] on one node.

@@ -62,6 +62,8 @@ pub enum WaitingReason {
     Removed,
     /// The cluster has no majority that could admit it, because too many nodes are empty or down.
     NoMajority,
+    /// A reason of a later release, which this client does not know.
+    Unknown,
 }
 
 /// The result of one [request to create a cluster](crate::Client::create_cluster).

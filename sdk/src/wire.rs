@@ -24,7 +24,7 @@ pub(crate) enum MalformedResponse {
     NoLog,
     #[error("the answer has no topic with a valid number of partitions")]
     NoTopic,
-    #[error("the answer has no outcome")]
+    #[error("the answer has no outcome that this client knows")]
     NoOutcome,
     #[error("the answer contains an invalid name: {0}")]
     Name(#[from] NameError),

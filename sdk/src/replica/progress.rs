@@ -89,7 +89,7 @@ impl Progress {
         let ResyncProgress { phase, done_bytes, total_bytes, bytes_per_second, remaining_time } = session.progress();
         match phase {
             ResyncPhase::Checkpoint => Self::Restoring { done_bytes, total_bytes, bytes_per_second, remaining_time },
-            ResyncPhase::Records | ResyncPhase::Live => {
+            ResyncPhase::Records | ResyncPhase::Live | ResyncPhase::Unknown => {
                 Self::CatchingUp { next, end: session.plan().records.end(), bytes_per_second, remaining_time }
             }
         }

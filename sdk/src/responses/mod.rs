@@ -126,11 +126,10 @@ impl FromMessage<v1::StatusResponse> for ClusterStatus {
 impl FromMessage<v1::WaitingNode> for WaitingNode {
     fn of(node: v1::WaitingNode) -> Self {
         let reason = match node.need() {
-            v1::waiting_node::Need::Confirmation | v1::waiting_node::Need::Unspecified => {
-                WaitingReason::LossNotConfirmed
-            }
+            v1::waiting_node::Need::Confirmation => WaitingReason::LossNotConfirmed,
             v1::waiting_node::Need::Resumption => WaitingReason::Removed,
             v1::waiting_node::Need::Majority => WaitingReason::NoMajority,
+            v1::waiting_node::Need::Unspecified => WaitingReason::Unknown,
         };
         Self { id: NodeId::new(node.id), address: node.address, reason }
     }

@@ -14,19 +14,16 @@ use crate::{
     TransactionHolder, TransactionState,
 };
 
-/// Implements [`FromMessage`] for structs, field by field. `and state()` names an enum field: the message holds it as a
-/// number, and its method of the same name returns the default variant for an unknown number. In `durations`, `age:
-/// from_millis(age_ms)` converts the message's number `age_ms` into the duration `age`.
+/// Implements [`FromMessage`] for structs, field by field. In `durations`, `age: from_millis(age_ms)` converts the
+/// message's number `age_ms` into the duration `age`.
 macro_rules! structs {
     ($(
         $public:ident from $message:ident { $($field:ident),* }
-        $(and $variant:ident())?
         $(durations { $($duration:ident: $from_unit:ident($number:ident)),* })?;
     )*) => {$(
         impl FromMessage<v1::$message> for $public {
             fn of(message: v1::$message) -> Self {
                 Self {
-                    $($variant: FromMessage::of(message.$variant()),)?
                     $($($duration: Duration::$from_unit(message.$number),)*)?
                     $($field: FromMessage::of(message.$field),)*
                 }
@@ -35,13 +32,15 @@ macro_rules! structs {
     )*};
 }
 
-/// Implements [`FromMessage`] for enums, variant by variant.
+/// Implements [`FromMessage`] for enums, variant by variant. A message holds an enum as a number. One that a later
+/// release has added becomes `Unknown`, whereas the message's own method would return the default variant.
 macro_rules! enums {
     ($($public:ident from $message:ty { $($variant:ident),* };)*) => {$(
-        impl FromMessage<$message> for $public {
-            fn of(message: $message) -> Self {
-                match message {
-                    $(<$message>::$variant => Self::$variant,)*
+        impl FromMessage<i32> for $public {
+            fn of(number: i32) -> Self {
+                match <$message>::try_from(number) {
+                    $(Ok(<$message>::$variant) => Self::$variant,)*
+                    Err(_) => Self::Unknown,
                 }
             }
         }
@@ -61,8 +60,9 @@ structs! {
     ConsumedPartition from ConsumedPartition { topic, partition, offset, end, lag, member };
     ConsumerDescription from ConsumerDescription { member, instance, client, host };
     ConsumerGroupSummary from ConsumerGroupSummary {
-        group, protocol_type, generation, members, partitions, lag, owner, is_server_assigned, pending_producers
-    } and state();
+        group, protocol_type, generation, members, partitions, lag, owner, is_server_assigned, pending_producers,
+        state
+    };
     Detour from Detour { peer, relay };
     DiskAccount from DiskAccount {
         records, checkpoints, reclaimable, reserved, metadata, other_files, free, needed_for_uploads
@@ -94,18 +94,18 @@ structs! {
     NodeBalance from NodeBalance { id, before, after };
     NodeLoad from NodeLoad { replicas, leaders, bytes };
     NodePlacement from NodePlacement {
-        id, address, is_reachable, replicas, is_catalog_voter, zone, leaders, is_dead, bytes
-    } and phase();
+        id, address, is_reachable, replicas, is_catalog_voter, zone, leaders, is_dead, bytes, phase
+    };
     PlacementPolicy from PlacementPolicy { restore_after_ms, balance_after_ms, copy_rate, busy_copy_rate_per_core };
     RebalancePlan from RebalancePlan { steps, nodes, is_running, obstacle, pending };
-    RebalanceStep from RebalanceStep { log, from, to, bytes } and goal();
+    RebalanceStep from RebalanceStep { log, from, to, bytes, goal };
     RefusedTopic from RefusedTopic { topic, reason };
     TopicDefault from TopicDefault { name, value, is_set };
     ServiceCounters from ServiceCounters {
         appends, appended_records, appended_bytes, append_errors, reads, read_batches, read_bytes
     };
-    TransactionDescription from TransactionDescription { transactional_id, producer, number, owner, logs }
-        and state() durations { age: from_millis(age_ms), timeout: from_millis(timeout_ms) };
+    TransactionDescription from TransactionDescription { transactional_id, producer, number, owner, logs, state }
+        durations { age: from_millis(age_ms), timeout: from_millis(timeout_ms) };
     TransactionHolder from TransactionalProducer { id, epoch };
 }
 
@@ -114,4 +114,27 @@ enums! {
     NodePhase from v1::NodePhase { Active, Draining, Drained, Removing };
     RebalanceGoal from v1::rebalance_step::Goal { Zones, Replicas, Bytes, Leaders };
     TransactionState from v1::TransactionState { Empty, Open, Committing, Aborting, Committed, Aborted };
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{WaitingNode, WaitingReason};
+
+    /// A number that no enum has.
+    const LATER: i32 = 99;
+
+    #[test]
+    fn value_of_a_later_release_gets_no_meaning_of_this_one() {
+        let group = ConsumerGroupSummary::of(v1::ConsumerGroupSummary { state: LATER, ..Default::default() });
+        assert_eq!(group.state, ConsumerGroupState::Unknown);
+        let node = NodePlacement::of(v1::NodePlacement { phase: LATER, ..Default::default() });
+        assert_eq!(node.phase, NodePhase::Unknown);
+        let step = RebalanceStep::of(v1::RebalanceStep { goal: LATER, ..Default::default() });
+        assert_eq!(step.goal, RebalanceGoal::Unknown);
+        let transaction = TransactionDescription::of(v1::TransactionDescription { state: LATER, ..Default::default() });
+        assert_eq!(transaction.state, TransactionState::Unknown);
+        let waiting = WaitingNode::of(v1::WaitingNode { need: LATER, ..Default::default() });
+        assert_eq!(waiting.reason, WaitingReason::Unknown);
+    }
 }

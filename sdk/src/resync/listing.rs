@@ -56,13 +56,26 @@ impl Client {
 fn describe(node: NodeId, session: v1::Session) -> ((String, String, u64), SessionDescription) {
     let phase = match session.phase() {
         Phase::Checkpoint => ResyncPhase::Checkpoint,
-        Phase::Records | Phase::Unspecified => ResyncPhase::Records,
+        Phase::Records => ResyncPhase::Records,
         Phase::Live => ResyncPhase::Live,
+        Phase::Unspecified => ResyncPhase::Unknown,
     };
     let v1::Session { report, log, next, end, .. } = session;
     let v1::SessionReport { id, name, done_bytes, total_bytes, .. } = report.unwrap_or_default();
-    let reads_records = phase != ResyncPhase::Checkpoint;
+    let reads_records = matches!(phase, ResyncPhase::Records | ResyncPhase::Live);
     let lag = reads_records.then_some(end.saturating_sub(next));
     let next = reads_records.then_some(Offset::new(next));
     ((log.clone(), name.clone(), id), SessionDescription { name, log, node, phase, done_bytes, total_bytes, next, lag })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn session_in_a_phase_of_a_later_release_has_no_lag() {
+        let (_, session) = describe(NodeId::new(1), v1::Session { phase: 99, end: 10, ..Default::default() });
+        assert_eq!(session.phase, ResyncPhase::Unknown);
+        assert_eq!(session.lag, None);
+    }
 }

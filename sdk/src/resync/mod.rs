@@ -77,6 +77,8 @@ pub enum ResyncPhase {
     Records,
     /// It has caught up.
     Live,
+    /// A phase of a later release, which this client does not know.
+    Unknown,
 }
 
 /// Progress of a session in its present plan.

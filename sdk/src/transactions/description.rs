@@ -52,6 +52,8 @@ pub enum TransactionState {
     Committed,
     /// All its logs have the abort.
     Aborted,
+    /// A state of a later release, which this client does not know.
+    Unknown,
 }
 
 impl TransactionState {
@@ -67,7 +69,7 @@ impl TransactionState {
 
     /// Returns true while the transaction may hold up readers.
     pub const fn is_unfinished(self) -> bool {
-        matches!(self, Self::Open) || self.is_ending()
+        matches!(self, Self::Open | Self::Unknown) || self.is_ending()
     }
 }
 
@@ -80,6 +82,7 @@ impl fmt::Display for TransactionState {
             Self::Aborting => "aborting",
             Self::Committed => "committed",
             Self::Aborted => "aborted",
+            Self::Unknown => "unknown",
         })
     }
 }

@@ -20,7 +20,10 @@ pub fn waiting(WaitingNode { id, reason, .. }: &WaitingNode) -> String {
         WaitingReason::NoMajority => {
             format!("node {id} has started with an empty data directory, and cannot join without a majority")
         }
-        _ => format!("node {id} has started with an empty data directory, and waits for a confirmation"),
+        WaitingReason::LossNotConfirmed => {
+            format!("node {id} has started with an empty data directory, and waits for a confirmation")
+        }
+        _ => format!("node {id} cannot join, for a reason that only a later release of `quipu` knows"),
     }
 }
 

@@ -57,6 +57,12 @@ fn waiting_node(node @ WaitingNode { id, .. }: &WaitingNode) -> Finding {
             "quipu status",
         );
     }
+    if node.reason != WaitingReason::LossNotConfirmed {
+        return Problem.of("empty-directory", id, waiting(node)).advice(
+            "Run the doctor of the release that the nodes have. This command shows their versions:",
+            "quipu status",
+        );
+    }
     Problem.of("empty-directory", id, waiting(node)).advice(
         "A log may depend on its former one. Mount that if it still exists. Only if it is gone for good:",
         format!("quipu node confirm-loss {id}"),

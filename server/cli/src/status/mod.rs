@@ -236,7 +236,8 @@ fn waiting_to_json(node: &quipu_sdk::WaitingNode) -> Value {
     let reason = match node.reason {
         quipu_sdk::WaitingReason::Removed => "removed",
         quipu_sdk::WaitingReason::NoMajority => "no-majority",
-        _ => "loss-not-confirmed",
+        quipu_sdk::WaitingReason::LossNotConfirmed => "loss-not-confirmed",
+        _ => "unknown",
     };
     json!({ "id": node.id.get(), "address": node.address, "reason": reason })
 }
