@@ -23,6 +23,7 @@ use http_body_util::{BodyExt as _, Full};
 use parking_lot::Mutex;
 use prost::Message as _;
 use quipu_protocol::environment::BoxFuture;
+use quipu_protocol::grpc::check_fields;
 use quipu_protocol::v1;
 use tokio::sync::{Semaphore, oneshot};
 use tonic::body::Body;
@@ -119,6 +120,7 @@ impl AppendBody {
             let Some((message, messages)) = messages.next().await? else { return Ok(None) };
             let request = v1::AppendRequest::decode(message.with_prefix.slice(PREFIX_BYTES..));
             let request = request.map_err(|error| v1::Error::invalid_argument("AppendRequest", error))?;
+            check_fields("quipu.v1.AppendRequest", &request, &message.with_prefix[PREFIX_BYTES..])?;
             Ok(Some((request, messages)))
         });
         Ok(requests.boxed())

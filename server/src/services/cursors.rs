@@ -7,6 +7,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use quipu_formats::stored;
 use quipu_protocol::access::Action;
+use quipu_protocol::grpc::check_fields;
 use quipu_protocol::{CursorName, LogId, Offset, Timestamp, v1};
 use quipu_raft::CursorAnswer;
 use quipu_state::{
@@ -131,8 +132,10 @@ pub(super) fn carried(encoded: &Bytes) -> Result<Vec<stored::CarriedCommit>, v1:
     if actual > MAX_CARRIED_BYTES {
         return Err(v1::Error::too_large("max_carried_bytes", MAX_CARRIED_BYTES, actual));
     }
-    let v1::CarriedCommits { commits } =
+    let decoded =
         v1::CarriedCommits::decode(encoded.clone()).map_err(|error| v1::Error::invalid_argument("cursors", error))?;
+    check_fields("quipu.v1.CarriedCommits", &decoded, encoded)?;
+    let commits = decoded.commits;
     if commits.len() > MAX_CARRIED_COMMITS {
         return Err(v1::Error::too_large("max_carried_commits", MAX_CARRIED_COMMITS as u64, commits.len() as u64));
     }

@@ -28,7 +28,8 @@ pub(super) async fn inspect_logs(
     check_length("cursor_prefix", request.cursor_prefix.len(), 0..=CursorName::MAX_BYTES)?;
     let pattern = parse_optional("pattern", &request.pattern)?;
     let caller = permit.caller();
-    let selection = request.selection();
+    let selection = v1::LogSelection::try_from(request.selection);
+    let selection = selection.map_err(|unknown| v1::Error::invalid_argument("selection", unknown))?;
     let names: BTreeSet<String> = request.names.into_iter().collect();
     let sees = |log: &LogName| (names.is_empty() || names.contains(log.as_str())) && caller.sees(log.as_str());
     let range = request.skip..request.skip.saturating_add(request.limit.into());

@@ -10,6 +10,7 @@ mod http;
 mod identity;
 mod joining;
 mod kafka;
+mod later_clients;
 mod lifecycle;
 mod log_ids;
 mod memory;

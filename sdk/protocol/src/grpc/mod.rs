@@ -13,8 +13,10 @@
 mod client;
 mod codec;
 mod server;
+mod unknown_fields;
 
 pub use client::{Answer, Client, Transport};
 pub use server::{Exchange, HttpAnswer};
 pub use tonic::codegen::tokio_stream::Stream;
 pub use tonic::codegen::{Service, http};
+pub use unknown_fields::check_fields;

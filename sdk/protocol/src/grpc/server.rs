@@ -1,6 +1,7 @@
 //! The calls of a generated server.
 
 use std::convert::Infallible;
+use std::marker::PhantomData;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -16,7 +17,7 @@ use tonic_prost::ProstCodec;
 use tower::service_fn;
 
 use super::client::Answer;
-use super::codec::{AnyMessage, Outgoing, decode, outgoing};
+use super::codec::{AnyMessage, Outgoing, StreamOf, decode_request, outgoing};
 
 /// The pending HTTP response to a call. A failed call has a response too.
 pub type HttpAnswer = BoxFuture<'static, Result<http::Response<Body>, Infallible>>;
@@ -44,12 +45,12 @@ impl Exchange {
         Q: Message + Default + 'static,
         R: Message + 'static,
     {
+        let uri = self.request.uri().clone();
         self.answer_bytes(Box::new(move |request| {
             let service = Arc::clone(&service);
+            let request = decoded(&uri, request);
             Box::pin(async move {
-                let (metadata, extensions, bytes) = request.into_parts();
-                let request = Request::from_parts(metadata, extensions, decode(bytes)?);
-                let response = method(&service, request).await?;
+                let response = method(&service, request?).await?;
                 Ok(response.map(outgoing))
             })
         }))
@@ -63,11 +64,13 @@ impl Exchange {
         R: Message + 'static,
         S: Stream<Item = Result<R, Status>> + Send + 'static,
     {
+        let uri = self.request.uri().clone();
         let handler = service_fn(move |request| {
             let service = Arc::clone(&service);
-            async move { method(&service, request).await }
+            let request = decoded(&uri, request);
+            async move { method(&service, request?).await }
         });
-        let mut grpc = self.grpc(ProstCodec::<R, Q>::default());
+        let mut grpc = self.grpc(StreamOf::<R>(PhantomData));
         Box::pin(async move { Ok(grpc.server_streaming(handler, self.request).await) })
     }
 
@@ -105,4 +108,10 @@ impl Exchange {
             None => grpc,
         }
     }
+}
+
+/// Decodes the message in a request to `uri`.
+fn decoded<Q: Message + Default>(uri: &http::Uri, request: Request<Bytes>) -> Result<Request<Q>, Status> {
+    let (metadata, extensions, bytes) = request.into_parts();
+    Ok(Request::from_parts(metadata, extensions, decode_request(uri.path(), &bytes)?))
 }
