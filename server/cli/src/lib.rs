@@ -140,7 +140,8 @@ impl ClientCommand {
         matches!(self.0, Command::Resync(_))
     }
 
-    /// Runs the command against the cluster that `connection` names.
+    /// Runs the command against the cluster that `connection` names. `version` is what the program prints for
+    /// `--version`, after its name.
     ///
     /// The future is boxed to shorten builds. rustc compiles the body of an `async fn` in the crate that awaits it.
     /// Without the box, all commands would be compiled in the program's crate, which has to wait for the server's
@@ -153,8 +154,9 @@ impl ClientCommand {
         connection: &'a ConnectionArguments,
         environment: &'a Environment,
         cloud: Cloud,
+        version: &'a str,
     ) -> LocalBoxFuture<'a, Result<(), Failure>> {
-        Box::pin(self.execute(connection, environment, cloud))
+        Box::pin(self.execute(connection, environment, cloud, version))
     }
 
     async fn execute(
@@ -162,6 +164,7 @@ impl ClientCommand {
         connection: &ConnectionArguments,
         environment: &Environment,
         cloud: Cloud,
+        version: &str,
     ) -> Result<(), Failure> {
         let client = || connection.client(environment);
         match self.0 {
@@ -192,7 +195,7 @@ impl ClientCommand {
             Command::Writer(command) => command.run(&client()?).await,
             Command::Group(command) => command.run(&client()?, environment).await,
             Command::Status(arguments) => status::run(&arguments, &client()?, environment).await,
-            Command::Doctor(arguments) => arguments.run(connection, environment).await,
+            Command::Doctor(arguments) => arguments.run(connection, environment, version).await,
             Command::Apply(arguments) => arguments.run(&client()?, environment).await,
             Command::Export(arguments) => arguments.run(&client()?).await,
             Command::Replay(arguments) => arguments.run(connection, environment).await,

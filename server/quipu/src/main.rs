@@ -192,7 +192,9 @@ async fn dispatch(arguments: Arguments) -> ExitCode {
         Command::Demo(arguments) => demo::run(arguments, environment).await,
         Command::Gameday(arguments) => Box::pin(gameday::run(arguments, &connection, environment)).await,
         Command::Bench(command) => command.run(&connection, &environment).await,
-        Command::Client(command) => command.run(&connection, &environment, cloud::open).await,
+        Command::Client(command) => {
+            command.run(&connection, &environment, cloud::open, &quipu::this_build::version()).await
+        }
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,

@@ -146,7 +146,7 @@ const fn state_name(state: ReplicaState) -> &'static str {
     }
 }
 
-fn to_json(described: &LogDescription) -> Value {
+pub(crate) fn to_json(described: &LogDescription) -> Value {
     json!({
         "name": described.log.name.as_str(),
         "id": described.log.id.get(),

@@ -16,6 +16,7 @@ use quipu_sdk::{Client, Environment};
 
 use self::delete::DeleteArguments;
 use self::describe::DescribeArguments;
+pub(crate) use self::describe::to_json as description_to_json;
 use self::end::EndArguments;
 use self::placement::{LeadArguments, MoveArguments};
 use self::settings::{AlterArguments, CreateArguments};

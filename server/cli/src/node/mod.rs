@@ -207,27 +207,31 @@ impl LeaveArguments {
     }
 }
 
+pub(crate) fn placement_to_json(placement: &PlacementDescription) -> Value {
+    let node = |node: &NodePlacement| {
+        json!({
+            "id": node.id.get(),
+            "address": node.address,
+            "phase": node_phase_name(node.phase),
+            "reachable": node.is_reachable,
+            "dead": node.is_dead,
+            "zone": Some(&node.zone).filter(|zone| !zone.is_empty()),
+            "replicas": node.replicas,
+            "leaders": node.leaders,
+            "bytes": node.is_reachable.then_some(node.bytes),
+            "catalog_voter": node.is_catalog_voter,
+        })
+    };
+    json!({
+        "nodes": Value::from_iter(placement.nodes.iter().map(node)),
+        "moves": Value::from_iter(placement.moves.iter().map(moves::to_json)),
+        "blocked": crate::status::problems_to_json(&placement.blocked),
+    })
+}
+
 fn list(placement: &PlacementDescription, json: bool) -> Result<(), Failure> {
     if json {
-        let node = |node: &NodePlacement| {
-            json!({
-                "id": node.id.get(),
-                "address": node.address,
-                "phase": node_phase_name(node.phase),
-                "reachable": node.is_reachable,
-                "dead": node.is_dead,
-                "zone": Some(&node.zone).filter(|zone| !zone.is_empty()),
-                "replicas": node.replicas,
-                "leaders": node.leaders,
-                "bytes": node.is_reachable.then_some(node.bytes),
-                "catalog_voter": node.is_catalog_voter,
-            })
-        };
-        return Ok(output::print_json(&json!({
-            "nodes": Value::from_iter(placement.nodes.iter().map(node)),
-            "moves": Value::from_iter(placement.moves.iter().map(moves::to_json)),
-            "blocked": crate::status::problems_to_json(&placement.blocked),
-        }))?);
+        return Ok(output::print_json(&placement_to_json(placement))?);
     }
     let mut table =
         Table::new(["node", "address", "zone", "phase", "answers", " replicas", " leaders", " size", "catalog"]);

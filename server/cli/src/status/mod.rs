@@ -216,7 +216,7 @@ fn clock_problem(node: &NodeStatus) -> Option<String> {
 }
 
 /// Returns `status` as JSON. Cluster ids are strings, because many JSON parsers cannot hold a number of 64 bits.
-fn to_json(status: &ClusterStatus) -> Value {
+pub(crate) fn to_json(status: &ClusterStatus) -> Value {
     let json = json!({
         "nodes": Value::from_iter(status.nodes.iter().map(node_to_json)),
         "logs": status.logs,

@@ -1,5 +1,6 @@
 //! Clusters with TLS, users and permissions.
 
+mod bundle;
 mod floods;
 mod leaks;
 mod migration;

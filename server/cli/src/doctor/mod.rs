@@ -1,6 +1,10 @@
 //! `quipu doctor`: its flags and its output. The checks are in [`quipu_admin::doctor`].
 
+mod bundle;
+mod redaction;
+
 use std::io::Write as _;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
@@ -12,6 +16,7 @@ use quipu_output::{self as output, counted};
 use quipu_sdk::Environment;
 use serde_json::json;
 
+use self::bundle::Bundle;
 use crate::connection::{ConnectionArguments, connect_failure};
 
 const HEADING: &str = "Advice of the doctor ({node} and {host} are replaced)";
@@ -22,7 +27,9 @@ const HEADING: &str = "Advice of the doctor ({node} and {host} are replaced)";
 /// holds, replicated states, groups, transactions, backups and users. Changes nothing, and wakes no
 /// log. Exits with 1 if there is a finding, and with 4 if no node responds.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  quipu doctor\n  quipu doctor --ignore backup,administrator:ann --json")]
+#[command(
+    after_help = "Examples:\n  quipu doctor\n  quipu doctor --ignore backup,administrator:ann --json\n  quipu doctor --bundle report.tar.gz"
+)]
 pub(crate) struct DoctorArguments {
     /// Leave out these findings. Each is named in brackets at the end of its first line.
     #[arg(long, value_name = "CHECK[:SUBJECT],…", value_delimiter = ',')]
@@ -30,6 +37,10 @@ pub(crate) struct DoctorArguments {
     /// Print one line of JSON.
     #[arg(long)]
     json: bool,
+    /// Also write a new archive (tar.gz) for a bug report. It has names of logs, users and hosts, but no secrets or
+    /// records.
+    #[arg(long, value_name = "FILE")]
+    bundle: Option<PathBuf>,
     #[command(flatten)]
     site: SiteArguments,
 }
@@ -57,12 +68,23 @@ impl From<SiteArguments> for Site {
 }
 
 impl DoctorArguments {
-    pub(crate) async fn run(self, connection: &ConnectionArguments, environment: &Environment) -> Result<(), Failure> {
+    /// Runs the checks. `version` is that of this program.
+    pub(crate) async fn run(
+        self,
+        connection: &ConnectionArguments,
+        environment: &Environment,
+        version: &str,
+    ) -> Result<(), Failure> {
         let client = connection.client_with_timeout(environment, Duration::from_secs(10))?;
-        let scope = Scope::new(connection.timeout().unwrap_or(Duration::from_secs(5)));
+        let timeout = connection.timeout().unwrap_or(Duration::from_secs(5));
+        let scope = Scope::new(timeout);
         let site = Site::from(self.site);
         let (_, environment) = connection.prepare(environment).map_err(connect_failure)?;
-        let survey = Survey::take(&client, &environment, &site, &scope).await?;
+        let survey = Survey::take(&client, &environment, &site, &scope).await;
+        if let Some(path) = &self.bundle {
+            write_bundle(Bundle::new(&client, &environment, timeout), &survey, path, version).await?;
+        }
+        let survey = survey?;
         let mut findings = findings(&survey, &site);
         findings.retain(|finding| {
             !self.ignore.iter().any(|ignored| ignored == finding.check || *ignored == finding.name())
@@ -75,6 +97,24 @@ impl DoctorArguments {
             count => Err(Failure::Refused(counted(count as u64, "finding", "findings"))),
         }
     }
+}
+
+/// Writes a bundle, also of a `survey` that has failed.
+async fn write_bundle(
+    mut bundle: Bundle<'_>,
+    survey: &Result<Survey, Failure>,
+    path: &Path,
+    version: &str,
+) -> Result<(), Failure> {
+    match survey {
+        Ok(survey) => bundle.collect(survey).await,
+        Err(failure) => bundle.lacks_cluster(failure),
+    }
+    let is_complete = bundle.is_complete();
+    bundle.write(path, version)?;
+    let remark = if is_complete { "" } else { ": its README names the parts that could not be fetched" };
+    crate::report(&format!("wrote {}{remark}", path.display()));
+    Ok(())
 }
 
 fn print(survey: &Survey, findings: &[Finding]) -> std::io::Result<()> {
