@@ -70,6 +70,10 @@ test-kafka: release ## test with Kafka's clients and tools: all, or those in NAM
 test-kubernetes: release ## test the chart with real Pods: all tests, or those in NAMES, such as "lifecycle". Needs root
 	tests/kubernetes/run "$(RELEASE)/quipu" $(NAMES)
 
+.PHONY: test-crates
+test-crates: set-up ## package the crates, and build and run programs outside the repository from the packages alone
+	scripts/test-crates
+
 .PHONY: install
 install: optimized ## install an optimized quipu and quipu-postgres, man pages and completions under PREFIX (default: ~/.local)
 	scripts/install "$(DIST)/quipu" "$(PREFIX)"
