@@ -74,6 +74,10 @@ test-kubernetes: release ## test the chart with real Pods: all tests, or those i
 test-crates: set-up ## package the crates, and build and run programs outside the repository from the packages alone
 	scripts/test-crates
 
+.PHONY: test-dashboard
+test-dashboard: build ## check each query of the Grafana dashboard against a Prometheus that scrapes three nodes
+	tests/dashboard/run "$(QUICK)/quipu"
+
 .PHONY: install
 install: optimized ## install an optimized quipu and quipu-postgres, man pages and completions under PREFIX (default: ~/.local)
 	scripts/install "$(DIST)/quipu" "$(PREFIX)"
