@@ -100,6 +100,11 @@ check-history: set-up-rocksdb ## let Porcupine judge real nodes under kills, pau
 check-queue: release ## check exactly-once processing by Kafka's clients under faults, for MINUTES (default: 60), with options in QUEUE
 	scripts/check-queue "$(RELEASE)/quipu" --minutes $(MINUTES) $(QUEUE)
 
+.PHONY: check-compatibility
+check-compatibility: set-up ## check that the .proto files and the crates for users break nothing of the last release
+	scripts/check-protos
+	scripts/check-crates-api
+
 .PHONY: fuzz
 fuzz: set-up ## run the fuzz targets for MINUTES (default: 60)
 	scripts/fuzz $$(($(MINUTES) * 60)) $(TARGETS)
