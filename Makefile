@@ -20,7 +20,7 @@ unexport RUSTFLAGS CARGO_ENCODED_RUSTFLAGS
 
 .PHONY: help
 help: ## list these targets
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:[^#]*## /\t/' | awk -F'\t' '{ printf "  make %-14s %s\n", $$1, $$2 }'
+	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:[^#]*## /\t/' | awk -F'\t' '{ printf "  make %-19s %s\n", $$1, $$2 }'
 
 .PHONY: demo
 demo: build ## run three nodes, kill the leader, delete a disk, and verify every record
@@ -99,6 +99,11 @@ check-history: set-up-rocksdb ## let Porcupine judge real nodes under kills, pau
 .PHONY: check-queue
 check-queue: release ## check exactly-once processing by Kafka's clients under faults, for MINUTES (default: 60), with options in QUEUE
 	scripts/check-queue "$(RELEASE)/quipu" --minutes $(MINUTES) $(QUEUE)
+
+.PHONY: check-advisories
+check-advisories: set-up ## check the dependencies for known vulnerabilities and yanked versions. Needs a network
+	@scripts/set-up lint-tools
+	PATH="$${QUIPU_CACHE:-$$HOME/.cache/quipu}/tools/bin:$$PATH" cargo deny --all-features check advisories
 
 .PHONY: check-compatibility
 check-compatibility: set-up ## check that the .proto files and the crates for users break nothing of the last release
