@@ -285,6 +285,7 @@ impl Default for ReaderConfig {
 
 /// Consistency of a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Consistency {
     /// Includes every record that was acknowledged before the request. The leader answers after
     /// confirming its majority.
@@ -306,6 +307,7 @@ impl Consistency {
 
 /// Action of a reader if the next record was trimmed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum OnTrimmed {
     /// Fails with [`BelowStart`](crate::ReadError::BelowStart), which contains the log's start. No
     /// record is skipped unnoticed.

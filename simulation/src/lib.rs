@@ -14,35 +14,51 @@
 //! byte for byte.
 //!
 //! This is the only crate that names turmoil. [`Simulation`] runs **your** program under its faults. The modules
-//! serve the command line.
+//! serve the command line. They are hidden from the documentation, because they may change in any release.
 #![deny(unsafe_code)]
 
+#[doc(hidden)]
 pub mod bundle;
+#[doc(hidden)]
 pub mod checkers;
 mod chunk_files;
 mod cluster;
 mod commits;
 mod components;
 mod environment;
+#[doc(hidden)]
 pub mod event;
+#[doc(hidden)]
 pub mod fault_kind;
+#[doc(hidden)]
 pub mod history;
 mod hosts;
 mod links;
+#[doc(hidden)]
 pub mod marks;
+#[doc(hidden)]
 pub mod outside;
+#[doc(hidden)]
 pub mod panics;
+#[doc(hidden)]
 pub mod points;
 mod program;
+#[doc(hidden)]
 pub mod promises;
+#[doc(hidden)]
 pub mod recorder;
+#[doc(hidden)]
 pub mod run;
+#[doc(hidden)]
 pub mod scenario;
 mod segments;
+#[doc(hidden)]
 pub mod shrink;
 #[cfg(test)]
 mod sources;
+#[doc(hidden)]
 pub mod timeline;
+#[doc(hidden)]
 pub mod violation;
 mod workloads;
 

@@ -30,7 +30,8 @@ async fn main() -> Result<(), BoxError> {
 pub(crate) async fn run(directory: &str, writers: u16, duration: Duration) -> Result<(), BoxError> {
     let nodes = std::env::var("QUIPU_BOOTSTRAP").unwrap_or("127.0.0.1:7001".to_owned());
     let environment = system::environment();
-    let config = Config { creates_log: true, ..Config::new(nodes.split(','), "ledger".parse()?, directory) };
+    let mut config = Config::new(nodes.split(','), "ledger".parse()?, directory);
+    config.creates_log = true;
     let database = Database::open(config, environment.clone()).await?;
     database.caught_up().await?;
     println!("standby: caught up");

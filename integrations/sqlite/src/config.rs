@@ -12,8 +12,9 @@ use crate::error::Error;
 
 const MAX_TIME_LIMIT: Duration = Duration::from_secs(86_400);
 
-/// Configuration of a [`Database`](crate::Database).
+/// Configuration of a [`Database`](crate::Database). It may get further fields, so start from [`Config::new`].
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct Config {
     /// Addresses, login and timeouts of the client. Its `session_timeout` is the time after which a primary that does
     /// not respond is replaced. [`Config::new`] sets that timeout to 500 ms.

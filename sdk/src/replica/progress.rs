@@ -17,6 +17,7 @@ const BARRIER_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Progress of a replica. Its text is one line for a person.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub enum Progress {
     /// It waits for a majority of the log's replicas: after a start without one, or in order to rebuild its state.
     Waiting {

@@ -7,6 +7,7 @@ use super::settings::{InvalidNumber, Unit};
 
 /// Reason why a configuration is rejected, with the key and the expected value.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum ConfigError {
     /// The file cannot be read.
     #[error("cannot read the configuration file {}: {source}", path.display())]

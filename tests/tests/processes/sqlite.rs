@@ -332,7 +332,9 @@ async fn lost_cluster_and_wrong_address_keep_the_local_database_which_another_cl
 }
 
 pub(crate) fn config(nodes: &str, directory: impl Into<std::path::PathBuf>) -> Config {
-    Config { creates_log: true, ..Config::new(nodes.split(','), LOG.parse().expect("a valid name"), directory) }
+    let mut config = Config::new(nodes.split(','), LOG.parse().expect("a valid name"), directory);
+    config.creates_log = true;
+    config
 }
 
 /// Opens a copy in this process.

@@ -319,8 +319,11 @@ async fn hook_prepares_every_connection_and_a_refusal_names_it() -> Result<(), B
     let export = cluster.directory().join("export");
     within(database.export(&export)).await?;
     let log = "imported".parse()?;
-    let imported =
-        open(&cluster, "imported", |config| *config = Config { log, on_connect: Some(hook), ..config.clone() }).await;
+    let configure = |config: &mut Config| {
+        config.log = log;
+        config.on_connect = Some(hook);
+    };
+    let imported = open(&cluster, "imported", configure).await;
     within(imported.primary()).await?;
     Ok(within(imported.import(export)).await?)
 }
