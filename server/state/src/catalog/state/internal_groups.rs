@@ -31,7 +31,7 @@ impl Catalog {
             let config = LogConfig { replicas: Some(replicas), max_batch_bytes, ..LogConfig::default() };
             for number in 0..COORDINATORS {
                 // The name is part of the replicated state, so all versions have to use the same one.
-                let name = format!("registrar-{number}").parse().expect("it is made of a log name's characters");
+                let name = format!("coordinator-{number}").parse().expect("it is made of a log name's characters");
                 self.add_group(GroupKind::Coordinator, name, config, &creation.reachable);
             }
             self.changed(Affected::All);
