@@ -15,7 +15,7 @@ use quipu_state::log::LogMachine;
 use quipu_storage::journal::{ReplicaKey, ReplicaState};
 
 use super::Recovery;
-use crate::archives::{ArchiveIndex, check_identity, find_missing, objects_from, ranges_of};
+use crate::archives::{ArchiveError, ArchiveIndex, check_identity, find_missing, objects_from, ranges_of};
 use crate::chunks::ChunkError;
 use crate::repair::has_corrupt_entries;
 
@@ -128,25 +128,32 @@ impl Recovery {
         } else if !self.chunks.has_all_of(id, &state.chunk_owners()).await? {
             Completeness::LacksChunks
         } else {
-            self.examine_tier(id, &state, store).await
+            self.examine_tier(id, &state, store).await?
         };
         let cursors_of = state.cursors().named("", "").filter_map(|(_, cursor)| cursor.of).collect();
         Ok(LogCopy { cursors_of, ..copy(completeness, Some(Survived { committed_end, end: end(&state) })) })
     }
 
     /// Looks for the objects of a log whose replica is complete otherwise.
-    async fn examine_tier(&self, log: LogId, state: &LogMachine, store: Option<StoreId>) -> Completeness {
+    ///
+    /// # Errors
+    /// If a later release has written the index. Such a log is not incomplete, so a recovery must not give it up.
+    async fn examine_tier(&self, log: LogId, state: &LogMachine, store: Option<StoreId>) -> io::Result<Completeness> {
         let archive = state.archive();
         if archive.stored_bytes == 0 {
-            return Completeness::Complete;
+            return Ok(Completeness::Complete);
         }
         let chunk = |hash| async move {
             let chunk = self.chunks.on_disk(move |chunks| chunks.read(log, hash)).await?;
             chunk.ok_or(ChunkError::Missing(hash))
         };
-        let Ok(index) = ArchiveIndex::load(archive, chunk).await else { return Completeness::LacksChunks };
+        let index = match ArchiveIndex::load(archive, chunk).await {
+            Ok(index) => index,
+            Err(error @ ArchiveError::LaterRelease(_)) => return Err(io::Error::other(format!("log {log}: {error}"))),
+            Err(_) => return Ok(Completeness::LacksChunks),
+        };
         let (Some(store), Some(id)) = (&self.context.config().archive.store, store) else {
-            return Completeness::StoreUnusable;
+            return Ok(Completeness::StoreUnusable);
         };
         let search = async {
             check_identity(store, id).await?;
@@ -156,12 +163,12 @@ impl Recovery {
             Ok(lost) => ranges_of(&lost),
             Err(error) => {
                 tracing::warn!(%log, %error, "cannot look for the objects of a log");
-                return Completeness::StoreUnusable;
+                return Ok(Completeness::StoreUnusable);
             }
         };
-        let Some(first) = ranges.first() else { return Completeness::Complete };
+        let Some(first) = ranges.first() else { return Ok(Completeness::Complete) };
         let count = ranges.iter().map(|range| range.count()).sum();
-        Completeness::LacksObjects { first: first.start(), count }
+        Ok(Completeness::LacksObjects { first: first.start(), count })
     }
 
     /// The replica of `group` that `catalog` assigns to this node.
