@@ -70,6 +70,15 @@ test-kafka: release ## test with Kafka's clients and tools: all, or those in NAM
 test-kubernetes: release ## test the chart with real Pods: all tests, or those in NAMES, such as "lifecycle". Needs root
 	tests/kubernetes/run "$(RELEASE)/quipu" $(NAMES)
 
+.PHONY: test-upgrade
+test-upgrade: set-up-rocksdb ## upgrade real nodes from the last release, go back, upgrade and finalize, while Porcupine judges
+	$(BUILD_COMPLETE) --release --bin quipu --example record_history
+	scripts/test-upgrade "$(TARGET)"
+
+.PHONY: fixtures
+fixtures: set-up-tests ## write a data directory, a tier and a backup of this version into tests/fixtures, for later builds to open
+	QUIPU_WRITE_FIXTURE=1 scripts/test fixture_of_this_build
+
 .PHONY: test-crates
 test-crates: set-up ## package the crates, and build and run programs outside the repository from the packages alone
 	scripts/test-crates

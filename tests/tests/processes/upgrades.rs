@@ -22,13 +22,15 @@ async fn stage(cluster: &Cluster) -> String {
 }
 
 /// Returns the content of each file below `directory`, and the time of its last change.
+///
+/// Leaves out `LOCK`, into which every process writes its id before it looks at the directory.
 fn files_below(directory: &Path) -> BTreeMap<PathBuf, (SystemTime, Vec<u8>)> {
     let mut files = BTreeMap::new();
     for entry in fs::read_dir(directory).expect("a directory") {
         let path = entry.expect("an entry").path();
         if path.is_dir() {
             files.extend(files_below(&path));
-        } else {
+        } else if !path.ends_with("LOCK") {
             let changed_at = fs::metadata(&path).and_then(|file| file.modified()).expect("a time");
             let content = fs::read(&path).expect("a file");
             files.insert(path, (changed_at, content));
