@@ -156,7 +156,7 @@ pub(super) const FOCUSES: &[Focus] = &[
         let delays = [Kind::SlowDisk, Kind::Hold, Kind::Kill];
         scenario.calm().with_resizes().with(Scenario::with_checkpoints).calm().often(chance, &delays)
     }),
-    focus("upgrades", 0, 0, |scenario, chance| {
+    focus("upgrades", 0, 1_000, |scenario, chance| {
         let other_seeds = std::iter::repeat_with(|| chance.random_range(LATER_SEEDS.0..1 << 40));
         let other = other_seeds.map(Scenario::draw).find(Scenario::suits_upgrades).expect("the seeds do not end");
         Scenario { seed: scenario.seed, ..other }.with_upgrades(chance)
