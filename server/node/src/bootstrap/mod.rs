@@ -75,8 +75,8 @@ type Founders = BTreeMap<NodeId, (Incarnation, String)>;
 /// Next step of a node without a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Decision {
-    /// Take part in this cluster as one of its founders.
-    Create { cluster: ClusterId, founders: Founders },
+    /// Take part in this cluster as one of its founders. It begins at `level`.
+    Create { cluster: ClusterId, founders: Founders, level: ClusterLevel },
     /// Ask the node at this address to be added to its cluster.
     Join { via: NodeId, address: String },
     /// Ask again. The reason says what is missing.
@@ -125,11 +125,11 @@ async fn create_or_join(context: &NodeContext) -> Result<(), Fatal> {
         context.progress().report_foreign_peers(foreign_peers(&decision));
         let mut pause = RETRY_DELAY;
         let reason = match decision {
-            Decision::Create { cluster, founders } => {
+            Decision::Create { cluster, founders, level } => {
                 if is_alone {
                     wait_for_callers(context).await?;
                 }
-                return create_cluster(context, cluster, &founders);
+                return create_cluster(context, cluster, &founders, level);
             }
             Decision::Join { via, address } => {
                 match join(context, via, &address).await? {
@@ -251,7 +251,7 @@ fn decide(me: &Introduction, answers: &BTreeMap<NodeId, Option<Introduction>>, r
         founders.insert(node, (Incarnation::new(answer.incarnation), answer.address.clone()));
     }
     founders.insert(NodeId::new(me.node), (Incarnation::new(me.incarnation), me.address.clone()));
-    Decision::Create { cluster: cluster_id(&founders), founders }
+    Decision::Create { cluster: cluster_id(&founders), founders, level: highest_level(me) }
 }
 
 /// Decides by those `answers` that name a cluster; `None` if there is none.
@@ -272,7 +272,9 @@ fn decide_among_members(me: &Introduction, answers: &[Answer], round: u64) -> Op
     for Answer { from, .. } in members {
         if from.founders.iter().any(is_this_disk) {
             let cluster = ClusterId::new(from.cluster_id);
-            return Some(Decision::Create { cluster, founders: founders_of(&from.founders) });
+            // This node may have got another build since the others decided. If it lacks their level, they refuse it.
+            let level = ClusterLevel::new(from.level).min(highest_level(me));
+            return Some(Decision::Create { cluster, founders: founders_of(&from.founders), level });
         }
     }
     Some(Decision::Join { via: NodeId::new(chosen.from.node), address: chosen.address.clone() })
@@ -288,7 +290,7 @@ fn other_cluster_name(me: &Introduction, other: &Introduction) -> Option<String>
 }
 
 /// Describes the difference if the build of `other` has other levels than that of this node. A new cluster begins with
-/// the highest level of its first leader, which all founders have to support.
+/// the highest level of its founders, so they have to agree on it.
 fn other_levels(me: &Introduction, other: &Introduction) -> Option<String> {
     let [own, theirs] = [me, other].map(|from| SupportedLevels::from(from.supported_levels.unwrap_or_default()));
     (own != theirs).then(|| {
@@ -301,6 +303,11 @@ fn other_levels(me: &Introduction, other: &Introduction) -> Option<String> {
 
 fn wait(reason: String) -> Decision {
     Decision::Wait { reason }
+}
+
+/// Highest level that the build of a node supports.
+fn highest_level(node: &Introduction) -> ClusterLevel {
+    SupportedLevels::from(node.supported_levels.unwrap_or_default()).max
 }
 
 fn founders_of(founders: &[Founder]) -> Founders {
@@ -328,7 +335,12 @@ fn cluster_id(founders: &Founders) -> ClusterId {
 }
 
 /// Records durably that this node is a founder of `cluster`.
-fn create_cluster(context: &NodeContext, cluster: ClusterId, founders: &Founders) -> Result<(), Fatal> {
+fn create_cluster(
+    context: &NodeContext,
+    cluster: ClusterId,
+    founders: &Founders,
+    level: ClusterLevel,
+) -> Result<(), Fatal> {
     quipu_protocol::point!("cluster-bootstrapped");
     let nodes = bootstrap_nodes(founders);
     tracing::info!(%cluster, founders = founders.len(), "creating a cluster");
@@ -338,6 +350,7 @@ fn create_cluster(context: &NodeContext, cluster: ClusterId, founders: &Founders
         let peer = |node: &stored::Node| stored::NodeAddress { node: node.id, address: node.address.clone() };
         identity.peers = nodes.iter().map(peer).collect();
         identity.founders = nodes;
+        identity::raise_level(identity, level);
     })
 }
 

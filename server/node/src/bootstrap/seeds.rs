@@ -17,8 +17,8 @@ use quipu_formats::peer::Introduction;
 use quipu_protocol::{Incarnation, NodeId};
 
 use super::{
-    Decision, Founders, HELLO_TIMEOUT, Inquiry, cluster_id, decide_among_members, other_cluster_name, other_levels,
-    wait,
+    Decision, Founders, HELLO_TIMEOUT, Inquiry, cluster_id, decide_among_members, highest_level, other_cluster_name,
+    other_levels, wait,
 };
 use crate::context::NodeContext;
 
@@ -122,7 +122,7 @@ pub(super) fn found(me: &Introduction, answers: &[Answer], count: u32) -> Decisi
         }
         founders.insert(NodeId::new(node), (Incarnation::new(founder.incarnation), founder.address.clone()));
     }
-    Decision::Create { cluster: cluster_id(&founders), founders }
+    Decision::Create { cluster: cluster_id(&founders), founders, level: highest_level(me) }
 }
 
 fn why_no_member(name: &str, answers: &[Answer], failures: &[String]) -> String {

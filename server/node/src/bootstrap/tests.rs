@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
 use quipu_formats::peer::{Founder, Introduction, NodeAddress};
-use quipu_protocol::{ClusterId, NodeId};
+use quipu_protocol::{ClusterId, ClusterLevel, NodeId, SupportedLevels};
 use quipu_raft::peers::refusal;
 
 use super::seeds::{self, Answer};
@@ -73,7 +73,18 @@ fn node_that_lost_its_disk_joins_even_when_others_are_new_or_silent() {
 fn late_founder_joins_the_cluster_that_lists_it() {
     let founders = [founder(1, 10), founder(2, 20), founder(3, 30)];
     let decision = decide(&new_node(2, 20), &answers(&[(1, Some(member(1, 10, &founders))), (3, None)]), 0);
-    assert_eq!(decision, Decision::Create { cluster: ClusterId::new(77), founders: founders_of(&founders) });
+    assert_eq!(
+        decision,
+        Decision::Create { cluster: ClusterId::new(77), founders: founders_of(&founders), level: ClusterLevel::FIRST }
+    );
+}
+
+#[test]
+fn late_founder_with_a_later_build_keeps_the_level_that_the_others_have_decided() {
+    let founders = [founder(1, 10), founder(2, 20), founder(3, 30)];
+    let upgraded = Introduction { supported_levels: Some(SupportedLevels::WITH_TEST_LEVEL.into()), ..new_node(2, 20) };
+    let decision = decide(&upgraded, &answers(&[(1, Some(member(1, 10, &founders))), (3, None)]), 0);
+    assert!(matches!(decision, Decision::Create { level: ClusterLevel::FIRST, .. }), "{decision:?}");
 }
 
 #[test]

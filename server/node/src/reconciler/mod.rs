@@ -219,7 +219,8 @@ impl Reconciler {
             return;
         }
         let cluster = quipu_protocol::ClusterId::new(identity.cluster_id);
-        let level = self.context.level().supported().max;
+        // The founders have agreed on this level. This node may have got a later build since.
+        let level = self.context.level().get();
         if let Err(error) = self.catalog.change(catalog::bootstrap_at(level, cluster, identity.founders)).await {
             tracing::warn!(%error, "cannot register the founders in the catalog");
         }
