@@ -306,8 +306,8 @@ impl Peers {
         if from.cluster_id != cluster.get() && is_member_with_this_name() {
             self.foreign_caller.record(from, now);
         }
-        if from.cluster_id == cluster.get() {
-            self.check_level(from)?;
+        if self.check_level(from).is_err() {
+            self.check_member(from)?;
         }
         let reports = self.disk_history.lock().admit(from, cluster, now)?;
         // The newest start of a node has its newest address.
@@ -331,12 +331,14 @@ impl Peers {
 
     /// Checks the build and the disk of a node that claims to belong to this cluster. Introductions from
     /// other clusters prove nothing.
+    ///
+    /// A refusal of the disk comes first: another build would not help an old copy or a removed node.
     pub fn check_member(&self, from: &Introduction) -> Result<(), Refusal> {
         if self.cluster().is_none_or(|cluster| cluster.get() != from.cluster_id) {
             return Ok(());
         }
-        self.check_level(from)?;
-        self.disk_history.lock().check(from)
+        self.disk_history.lock().check(from)?;
+        self.check_level(from)
     }
 
     /// Refuses a member whose build is too old for this node's level. A build that begins at a higher level passes,

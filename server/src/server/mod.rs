@@ -473,7 +473,7 @@ impl Failure {
                 "no cluster was created. To join that cluster, list all its nodes in peers. To create another one, \
                  use another address"
             }
-            Fatal::OtherRelease { .. } => "start the node with that release. Its data is intact",
+            Fatal::OtherRelease { .. } => "start the node with that release, and do not empty its data directory",
             Fatal::Catalog { .. } => "start the node again; if it fails again, its data directory is damaged",
         };
         Self {
