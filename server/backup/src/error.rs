@@ -103,7 +103,7 @@ impl BackupError {
     pub(crate) const fn is_unreadable(&self) -> bool {
         match self {
             Self::Store(error) => !matches!(error, StoreError::Unavailable(_) | StoreError::Config(_)),
-            other => matches!(other, Self::Format { .. }),
+            other => matches!(other, Self::Format { .. } | Self::UnsupportedLevel { .. }),
         }
     }
 
@@ -114,7 +114,7 @@ impl BackupError {
 
     /// Returns true if an object is intact, and this build does not know its format.
     pub(crate) const fn is_about_format(&self) -> bool {
-        matches!(self, Self::Format { .. } | Self::Store(StoreError::LaterRelease(_)))
+        matches!(self, Self::Format { .. } | Self::UnsupportedLevel { .. } | Self::Store(StoreError::LaterRelease(_)))
     }
 
     /// Returns true if the key file does not fit an object.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use prost::Message;
-use quipu_protocol::{ClusterId, LogConfig, Offset, OffsetRange, Timestamp, v1};
+use quipu_protocol::{ClusterId, ClusterLevel, LogConfig, Offset, OffsetRange, Timestamp, v1};
 use quipu_sdk::StateReportKind;
 
 /// A complete backup.
@@ -14,6 +14,8 @@ pub struct Backup {
     pub id: String,
     /// The original cluster.
     pub cluster: ClusterId,
+    /// Level of that cluster. A restore needs a program and a cluster with at least this level.
+    pub level: ClusterLevel,
     /// Time of the backup, by the clock of a node. The backup has all records and transactions that were acknowledged
     /// before it.
     pub created_at: Timestamp,
@@ -205,6 +207,7 @@ impl Manifest {
         Backup {
             id,
             cluster: ClusterId::new(self.cluster),
+            level: ClusterLevel::new(self.level),
             created_at: Timestamp::new(self.created_at),
             pattern: Some(self.pattern.clone()).filter(|pattern| !pattern.is_empty()),
             logs: self.logs.len() as u64,

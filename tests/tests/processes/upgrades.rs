@@ -88,7 +88,14 @@ async fn backup_of_a_later_level_needs_a_later_program_and_a_finalized_cluster()
         .is_refused()
         .await
         .mentions("the cluster has level");
-    original.quipu_of(&next, ["backup", "create", "--store", store]).succeeds().await;
+    for _ in 0..2 {
+        original.quipu_of(&next, ["backup", "create", "--store", store]).succeeds().await;
+    }
+    original.quipu_of(&former, ["backup", "verify", "--store", store]).is_refused().await.shows("it needs Quipu");
+    original.quipu_of(&former, ["backup", "prune", "--store", store, "--keep", "1"]).run().await;
+    let listed = original.quipu_of(&next, ["backup", "list", "--store", store, "--json"]).succeeds().await.json();
+    assert_eq!(listed.as_array().map(Vec::len), Some(2), "the former release has deleted a backup");
+    assert_eq!(listed[0]["level"], next.highest_level().get());
 
     let target = start_with(1, &former).await;
     let restore = |build| target.quipu_of(build, ["restore", "--store", store]);

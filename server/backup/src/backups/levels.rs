@@ -13,14 +13,14 @@ pub(super) async fn of_cluster(client: &Client, supported: SupportedLevels) -> R
     Ok(level)
 }
 
-/// Checks that a program with the `supported` levels can restore `manifest` into a cluster of the level `cluster`.
-pub(super) fn check_restore(
-    manifest: &Manifest,
-    cluster: ClusterLevel,
-    supported: SupportedLevels,
-) -> Result<(), BackupError> {
+/// Checks that a program with the `supported` levels can use `manifest`.
+pub(super) fn check_manifest(manifest: &Manifest, supported: SupportedLevels) -> Result<(), BackupError> {
+    check_is_known("the backup", ClusterLevel::new(manifest.level), &manifest.release, supported)
+}
+
+/// Checks that `manifest` can be restored into a cluster of the level `cluster`.
+pub(super) fn check_restore(manifest: &Manifest, cluster: ClusterLevel) -> Result<(), BackupError> {
     let backup = ClusterLevel::new(manifest.level);
-    check_is_known("the backup", backup, &manifest.release, supported)?;
     if backup > cluster {
         return Err(BackupError::ClusterTooOld { backup, cluster });
     }

@@ -133,6 +133,7 @@ impl Backups {
             Err(error) => return Err(error.into()),
         };
         let manifest = sealed::open(name, &object)?;
+        levels::check_manifest(&manifest, self.environment.levels)?;
         Ok(Some(manifest))
     }
 

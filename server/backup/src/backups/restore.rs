@@ -71,7 +71,7 @@ impl Backups {
         let mut selection = self.select(options).await?;
         let number = number_of(&selection, &options.prefix);
         let ClusterStatus { level, nodes, .. } = client.status().await?;
-        levels::check_restore(&selection.manifest, level, self.environment.levels)?;
+        levels::check_restore(&selection.manifest, level)?;
         adapt_configs(&mut selection, &nodes, number, options.replicas);
         let present = Restore::new(self, client, &selection, number).check_names().await?;
         if present.is_empty() {

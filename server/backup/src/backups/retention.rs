@@ -94,6 +94,7 @@ mod tests {
             let backup = Backup {
                 id: id.clone(),
                 cluster: ClusterId::new(1),
+                level: quipu_protocol::ClusterLevel::FIRST,
                 created_at,
                 pattern: None,
                 logs: 1,

@@ -14,16 +14,16 @@ pub(super) async fn list(backups: &Backups, pattern: Option<&LogPattern>, json: 
     if json {
         return Ok(output::print_json(&Value::from_iter(entries.iter().map(entry_to_json)))?);
     }
-    let mut table = Table::new(["id", "time", "cluster", "pattern", " logs", " size", "problem"]);
+    let mut table = Table::new(["id", "time", "cluster", " level", "pattern", " logs", " size", "problem"]);
     for Entry { id, backup, problem } in &entries {
         let problem = problem.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string);
         match backup {
-            Some(Backup { cluster, created_at, pattern, logs, bytes, .. }) => {
+            Some(Backup { cluster, level, created_at, pattern, logs, bytes, .. }) => {
                 let time = utc(*created_at).unwrap_or_default();
                 let pattern = pattern.as_deref().unwrap_or("(all)");
-                table.row([id, &time, cluster, &pattern, logs, &ByteCount(*bytes), &problem]);
+                table.row([id, &time, cluster, level, &pattern, logs, &ByteCount(*bytes), &problem]);
             }
-            None => table.row([id, &"?", &"?", &"?", &"?", &"?", &problem]),
+            None => table.row([id, &"?", &"?", &"?", &"?", &"?", &"?", &problem]),
         }
     }
     Ok(table.write(&mut output::for_people(), "")?)
@@ -87,6 +87,7 @@ pub(super) fn to_json(backup: &Backup) -> Value {
     json!({
         "id": backup.id,
         "cluster": backup.cluster.to_string(),
+        "level": backup.level,
         "created_at_ms": backup.created_at.get(),
         "pattern": backup.pattern,
         "logs": backup.logs,
