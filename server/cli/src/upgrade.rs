@@ -100,7 +100,7 @@ async fn finalize(arguments: &FinalizeArguments, status: &ClusterStatus, client:
         let warning = format!("no node could return to a release without level {level}");
         confirmation::require(&warning, &format!("level {level}"))?;
     }
-    let finalized = client.finalize_upgrade(level).await?;
+    let finalized = client.finalize_upgrade(level).await.map_err(|error| with_warning(error.into()))?;
     for node in &finalized.unconfirmed {
         report(&format!("node {node} has not confirmed the level yet. Do not start it with the former release"));
     }
@@ -113,6 +113,15 @@ async fn finalize(arguments: &FinalizeArguments, status: &ClusterStatus, client:
     Ok(())
 }
 
+/// Adds the consequence to a `failure` that leaves the outcome of a finalization open.
+fn with_warning(failure: Failure) -> Failure {
+    let Failure::OutcomeUnknown(reason) = failure else { return failure };
+    Failure::OutcomeUnknown(format!(
+        "the level may have been raised, or may still rise, even if `quipu upgrade status` shows the former one. Return \
+         no node to the former release, and repeat this command. Its last attempt has ended with: {reason}"
+    ))
+}
+
 /// Fails if the cluster would refuse `level`, so that the user is not asked in vain.
 fn check_is_possible(status: &ClusterStatus, level: ClusterLevel) -> Result<(), Failure> {
     let lacks = |supported: SupportedLevels| !supported.contains(level);
@@ -121,7 +130,7 @@ fn check_is_possible(status: &ClusterStatus, level: ClusterLevel) -> Result<(), 
         return Ok(());
     };
     let obstacle = if node.state == NodeState::Down {
-        format!("node {} is down: start it with the new build, or remove it", node.id)
+        format!("node {} is down: start it with the new build, on a new disk if need be, or remove it", node.id)
     } else {
         format!("node {} supports only {}: upgrade it", node.id, node.supported_levels)
     };

@@ -155,11 +155,12 @@ async fn store_levels(context: &NodeContext) {
         match context.store_level(level) {
             Ok(()) => {
                 quipu_protocol::point!("level-stored");
-                tracing::info!(%level, "the data directory has a new level");
+                tracing::info!(cluster_level = %level, "the data directory has a new level");
             }
             Err(error) => {
                 // The node goes on at its former level, which all builds of the cluster understand.
-                tracing::warn!(%error, %level, "cannot store the cluster's level");
+                let cause = std::error::Error::source(&error).map(ToString::to_string);
+                tracing::warn!(%error, cause, cluster_level = %level, "cannot store the cluster's level");
                 context.clock().sleep(STORE_RETRY_DELAY).await;
             }
         }

@@ -30,6 +30,7 @@ pub fn findings(survey: &Survey, site: &Site) -> Vec<Finding> {
     findings.extend(listeners::check(survey, site));
     findings.extend(data::check(survey));
     findings.extend(upgrade::forgotten_finalization(survey));
+    findings.extend(upgrade::unstored_levels(survey));
     // A missing majority comes first among the problems, because it stops appends.
     findings.sort_by_key(|finding| (finding.severity, finding.check != "majority"));
     findings

@@ -105,6 +105,15 @@ fn finalization_is_forgotten_a_week_after_the_last_node_was_upgraded() {
 }
 
 #[test]
+fn node_that_cannot_store_the_level_is_found() {
+    let lagging = |survey: &mut Survey| {
+        survey.status.level = quipu_sdk::ClusterLevel::new(2);
+        survey.status.nodes[2].level = Some(quipu_sdk::ClusterLevel::FIRST);
+    };
+    check(lagging, "node 3 has not stored the cluster's level 2 $ quipu upgrade status");
+}
+
+#[test]
 fn risks_of_nodes_are_found() {
     check(|_| (), "");
     check(|survey| survey.status.nodes[1].version = "2".to_owned(), "differ in version $ restart n2");

@@ -1,4 +1,6 @@
-//! The check for an upgrade that was never finalized.
+//! The checks for an upgrade that is not complete.
+
+use quipu_sdk::NodeState;
 
 use super::finding::Finding;
 use super::finding::Severity::Warning;
@@ -23,4 +25,16 @@ pub(super) fn forgotten_finalization(survey: &Survey) -> Option<Finding> {
          the former release, raise the level. This cannot be undone:"
     );
     Some(Warning.of("unfinalized", "", title).advice(reason, "quipu upgrade finalize"))
+}
+
+/// Reports each running node whose data directory lacks the level of the cluster.
+pub(super) fn unstored_levels(survey: &Survey) -> impl Iterator<Item = Finding> {
+    let level = survey.status.level;
+    let lagging = survey.status.nodes.iter().filter(move |node| node.level.is_some_and(|stored| stored < level));
+    lagging.filter(|node| node.state == NodeState::Up).map(move |node| {
+        let title = format!("node {} has not stored the cluster's level {level}", node.id);
+        let reason = "It cannot use the features of that level. Its log says why it cannot write to its data directory. \
+                      Once you have mended that, the node stores the level by itself. Check it:";
+        Warning.of("level", node.id, title).advice(reason, "quipu upgrade status")
+    })
 }

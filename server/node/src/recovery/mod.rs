@@ -42,6 +42,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use futures_util::future::{join_all, try_join_all};
 use quipu_formats::stored;
 use quipu_protocol::environment::Environment;
@@ -132,6 +133,12 @@ pub enum RecoveryError {
         /// Number of all logs.
         total: usize,
     },
+    /// An entry or a snapshot is of a later release.
+    #[error("{reason}; recover the cluster with that release")]
+    OtherRelease {
+        /// What this build does not understand.
+        reason: String,
+    },
     /// The data directory cannot be opened.
     #[error(transparent)]
     Open(#[from] NodeStartError),
@@ -161,6 +168,11 @@ pub async fn recover(
         Some((node, address)) => Err(RecoveryError::NodeRunning { node, address }),
         None => recovery.recover(mode).await,
     };
+    // A build that is too old must not be reported as a fault of the disk.
+    let recovered = recovered.map_err(|error| match recovery.context.level().too_new().now_or_never() {
+        Some(too_new) => RecoveryError::OtherRelease { reason: too_new.to_string() },
+        None => error,
+    });
     recovery.context.close().await;
     if mode == RecoveryMode::DryRun {
         // Opening the directory has recorded a start, which is undone here. No peer knows of it, and repeated dry runs
