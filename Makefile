@@ -63,11 +63,11 @@ test-long: set-up-tests ## run the tests of scale, sweeps, seeded bugs, fuzzing,
 	$(if $(NAMES),scripts/test --long $(NAMES),scripts/test-long $(PARTS))
 
 .PHONY: test-kafka
-test-kafka: release ## test with Kafka's clients and tools: all, or those in NAMES, such as "kcat connect:kill"
+test-kafka: build-release ## test with Kafka's clients and tools: all, or those in NAMES, such as "kcat connect:kill"
 	tests/kafka/run "$(RELEASE)/quipu" $(NAMES)
 
 .PHONY: test-kubernetes
-test-kubernetes: release ## test the chart with real Pods: all tests, or those in NAMES, such as "lifecycle". Needs root
+test-kubernetes: build-release ## test the chart with real Pods: all tests, or those in NAMES, such as "lifecycle". Needs root
 	tests/kubernetes/run "$(RELEASE)/quipu" $(NAMES)
 
 .PHONY: test-upgrade
@@ -106,7 +106,7 @@ check-history: set-up-rocksdb ## let Porcupine judge real nodes under kills, pau
 	scripts/check-history "$(TARGET)" $(ROUNDS)
 
 .PHONY: check-queue
-check-queue: release ## check exactly-once processing by Kafka's clients under faults, for MINUTES (default: 60), with options in QUEUE
+check-queue: build-release ## check exactly-once processing by Kafka's clients under faults, for MINUTES (default: 60), with options in QUEUE
 	scripts/check-queue "$(RELEASE)/quipu" --minutes $(MINUTES) $(QUEUE)
 
 .PHONY: check-advisories
@@ -138,11 +138,11 @@ bench: optimized ## run a benchmark for developers, such as BENCH="failover --ro
 	TMPDIR="$${TMPDIR:-/var/tmp}" "$(DIST)/quipu-bench" $(or $(BENCH),--help)
 
 .PHONY: profile
-profile: release ## draw a flame graph of three nodes during BENCH (default: "append")
+profile: build-release ## draw a flame graph of three nodes during BENCH (default: "append")
 	scripts/profile "$(RELEASE)/quipu" "$(TARGET)/profile.svg" $(BENCH)
 
-.PHONY: release
-release: set-up-rocksdb
+.PHONY: build-release
+build-release: set-up-rocksdb
 	$(BUILD_COMPLETE) --release --bin quipu
 
 .PHONY: optimized
