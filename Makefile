@@ -95,6 +95,14 @@ install: optimized ## install an optimized quipu and quipu-postgres, man pages a
 install-pgo: set-up-rocksdb ## the same with profile-guided optimization: less CPU time, and a second build
 	quipu=$$(scripts/profile-guided quipu) && scripts/install "$$quipu" "$(PREFIX)"
 
+.PHONY: release
+release: ## build the tarball, packages, image, chart and crates of a clean checkout into target/artifacts
+	packaging/release/run
+
+.PHONY: test-packages
+test-packages: ## install, upgrade and remove what `make release` has built, in a new Debian: all tests, or those in NAMES. Needs root
+	tests/packages/run "$(TARGET)/artifacts" $(NAMES)
+
 .PHONY: simulate
 simulate: set-up ## run new seeds in the simulator for MINUTES (default: 60)
 	@echo "The first optimized build of the simulator takes about 40 minutes on two cores."
