@@ -58,7 +58,7 @@ async fn nodes_are_upgraded_rolled_back_upgraded_and_finalized_under_load() {
     }
     assert_eq!(stage(&cluster).await, "awaits-finalization");
     cluster.quipu(["upgrade", "finalize"]).run().await.exits_with(2).mentions("confirm it with --yes");
-    finalize().succeeds().await.prints(&format!("the cluster has level {} now\n", next.highest_level()));
+    finalize().succeeds().await.prints(format!("the cluster has level {} now\n", next.highest_level()));
     assert_eq!(stage(&cluster).await, "finalized");
     appender.acknowledges_more(50).await;
 
