@@ -83,9 +83,15 @@ impl OauthConfig {
     }
 }
 
-/// Refuses other schemes, since anybody on the network could replace the keys then.
+/// Refuses other schemes, since anybody on the network could replace the keys then. Also refuses a login, which a node
+/// would not use, and would repeat in its messages.
 fn check_https(key: &str, url: &str, expected: &'static str) -> Result<(), ConfigError> {
-    if url.parse::<Uri>().is_ok_and(|url| url.scheme() == Some(&Scheme::HTTPS)) {
+    let parsed = url.parse::<Uri>().unwrap_or_default();
+    if parsed.authority().is_some_and(|authority| authority.as_str().contains('@')) {
+        let found = "an address with a user name".to_owned();
+        return Err(ConfigError::BadValue { key: key.to_owned(), found, expected: "an address without a login" });
+    }
+    if parsed.scheme() == Some(&Scheme::HTTPS) {
         return Ok(());
     }
     Err(ConfigError::BadValue { key: key.to_owned(), found: format!("{url:?}"), expected })
@@ -115,6 +121,7 @@ mod tests {
             (&[audience], OAUTH_ISSUER),
             (&[(OAUTH_ISSUER, "http://login.example.com"), audience], OAUTH_ISSUER),
             (&[issuer, audience, (OAUTH_JWKS, "http://login.example.com/keys")], OAUTH_JWKS),
+            (&[issuer, audience, (OAUTH_JWKS, "https://ann:secret@login.example.com/keys")], OAUTH_JWKS),
         ] {
             let message = keys_of(texts).expect_err(key);
             assert!(message.contains(key), "{message}");
