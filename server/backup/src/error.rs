@@ -113,7 +113,7 @@ impl BackupError {
     }
 
     /// Returns true if an object is intact, and this build does not know its format.
-    pub(crate) const fn is_about_format(&self) -> bool {
+    pub const fn is_about_format(&self) -> bool {
         matches!(self, Self::Format { .. } | Self::UnsupportedLevel { .. } | Self::Store(StoreError::LaterRelease(_)))
     }
 

@@ -91,7 +91,8 @@ async fn backup_of_a_later_level_needs_a_later_program_and_a_finalized_cluster()
     for _ in 0..2 {
         original.quipu_of(&next, ["backup", "create", "--store", store]).succeeds().await;
     }
-    original.quipu_of(&former, ["backup", "verify", "--store", store]).is_refused().await.shows("it needs Quipu");
+    let verified = original.quipu_of(&former, ["backup", "verify", "--store", store]).is_refused().await;
+    verified.shows("it needs Quipu").mentions("use the release of Quipu that has made them");
     original.quipu_of(&former, ["backup", "prune", "--store", store, "--keep", "1"]).run().await;
     let listed = original.quipu_of(&next, ["backup", "list", "--store", store, "--json"]).succeeds().await.json();
     assert_eq!(listed.as_array().map(Vec::len), Some(2), "the former release has deleted a backup");

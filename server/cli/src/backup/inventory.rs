@@ -4,7 +4,7 @@ use std::io::Write as _;
 
 use quipu_admin::failure::Failure;
 use quipu_admin::utc;
-use quipu_backup::{Backup, Backups, Contents, Entry, LogContents};
+use quipu_backup::{Backup, BackupError, Backups, Contents, Entry, LogContents};
 use quipu_output::{self as output, Table, counted, grouped};
 use quipu_sdk::{ByteCount, LogPattern};
 use serde_json::{Value, json};
@@ -59,13 +59,17 @@ pub(super) fn print_verified(entries: &[Entry]) -> Result<(), Failure> {
             None => writeln!(screen, "backup {id} is intact: {}", backup.as_ref().map(content).unwrap_or_default())?,
         }
     }
-    let damaged = entries.iter().filter(|entry| entry.problem.is_some()).count() as u64;
-    if damaged > 0 {
+    let problems: Vec<&BackupError> = entries.iter().filter_map(|entry| entry.problem.as_ref()).collect();
+    if !problems.is_empty() {
         let all = counted(entries.len() as u64, "backup", "backups");
-        let next_step = "make a new one, which copies the affected logs again";
+        let next_step = if problems.iter().all(|problem| problem.is_about_format()) {
+            "use the release of Quipu that has made them, or a later one"
+        } else {
+            "make a new one, which copies the affected logs again"
+        };
         return Err(Failure::Refused(format!(
             "{} of {all} cannot be restored as a whole: {next_step}",
-            grouped(damaged)
+            grouped(problems.len() as u64)
         )));
     }
     Ok(())
