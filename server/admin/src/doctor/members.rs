@@ -26,7 +26,8 @@ pub(super) fn no_cluster(survey: &Survey) -> Option<Finding> {
         return None;
     }
     Some(Problem.of("no-cluster", "", "the node that has answered belongs to no cluster").advice(
-        "Its data directory is empty. If the cluster has existed, mount the former ones. Only for a new cluster:",
+        "Its data directory is empty, and its log says what it waits for. If the cluster has existed, mount the former \
+         directories. Only for a new cluster:",
         "quipu init --help",
     ))
 }
