@@ -3,7 +3,7 @@
 use std::env;
 use std::path::PathBuf;
 
-use quipu_protocol::ClusterLevel;
+use quipu_protocol::{ClusterLevel, TEST_LEVEL_VARIABLE};
 use quipu_sdk::NodeState;
 
 use crate::{Cluster, Command, Node, eventually, quipu};
@@ -48,7 +48,7 @@ impl Build {
 
     /// The variable with which its processes are started, if any.
     pub(crate) fn variable(&self) -> Option<(&'static str, &'static str)> {
-        self.has_test_level.then_some((quipu_sdk::system::TEST_LEVEL_VARIABLE, "1"))
+        self.has_test_level.then_some((TEST_LEVEL_VARIABLE, "1"))
     }
 }
 

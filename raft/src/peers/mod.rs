@@ -345,7 +345,7 @@ impl Peers {
     /// because this node may not have learned of the last upgrade yet.
     fn check_level(&self, from: &Introduction) -> Result<(), Refusal> {
         let level = ClusterLevel::new(self.me.read().level);
-        let supported = SupportedLevels::from(from.supported_levels.unwrap_or_default());
+        let supported = from.supported_levels.unwrap_or_default().levels();
         if level <= supported.max { Ok(()) } else { Err(level_refusal(level, supported)) }
     }
 

@@ -17,6 +17,17 @@ use crate::v1;
 /// For each level from 1 on, the first release that supports it.
 const FIRST_RELEASES: [&str; 1] = ["0.1.0"];
 
+/// A level that exists only in tests. It stands for that of the next release.
+pub const TEST_LEVEL: ClusterLevel = ClusterLevel(ClusterLevel::LATEST.0 + 1);
+
+/// The levels of a build that plays the next release in a test.
+pub const WITH_TEST_LEVEL: SupportedLevels = SupportedLevels { max: TEST_LEVEL, ..SupportedLevels::RELEASED };
+
+/// The environment variable that gives a process the levels [`WITH_TEST_LEVEL`] if it is `1`.
+///
+/// No release can open the data of a cluster that has been raised to that level.
+pub const TEST_LEVEL_VARIABLE: &str = "QUIPU_UNSAFE_TEST_LEVEL";
+
 /// The level of a cluster, of a data directory, or of something that was written at that level. It never decreases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display, serde::Serialize)]
 #[serde(transparent)]
@@ -28,10 +39,6 @@ impl ClusterLevel {
 
     /// The highest level of this release.
     pub const LATEST: Self = Self(1);
-
-    /// A level that exists only in tests. It stands for that of the next release.
-    #[doc(hidden)]
-    pub const TEST: Self = Self(Self::LATEST.0 + 1);
 
     /// Wraps a number from the network, a disk or a command line. A field that is not set has the value 0, which
     /// stands for the first level.
@@ -46,7 +53,7 @@ impl ClusterLevel {
 
     /// Version of the first release that supports this level; empty if this build does not know it.
     pub fn first_release(self) -> &'static str {
-        if self == Self::TEST {
+        if self == TEST_LEVEL {
             return concat!(env!("CARGO_PKG_VERSION"), "+test-level");
         }
         let position = usize::try_from(self.0 - 1).unwrap_or(usize::MAX);
@@ -74,10 +81,6 @@ pub struct SupportedLevels {
 impl SupportedLevels {
     /// The levels of this release.
     pub const RELEASED: Self = Self { min: ClusterLevel::FIRST, max: ClusterLevel::LATEST };
-
-    /// The levels of a build that plays the next release in a test.
-    #[doc(hidden)]
-    pub const WITH_TEST_LEVEL: Self = Self { max: ClusterLevel::TEST, ..Self::RELEASED };
 
     /// Wraps two numbers from the network or a disk.
     pub const fn new(min: u32, max: u32) -> Self {
@@ -108,15 +111,16 @@ impl Default for SupportedLevels {
     }
 }
 
-impl From<v1::SupportedLevels> for SupportedLevels {
-    fn from(levels: v1::SupportedLevels) -> Self {
-        Self::new(levels.min, levels.max)
-    }
-}
-
-impl From<SupportedLevels> for v1::SupportedLevels {
-    fn from(levels: SupportedLevels) -> Self {
+// These are not conversions with `From`, which would put the message into the SDK's interface.
+impl v1::SupportedLevels {
+    /// Returns the message for `levels`.
+    pub const fn of(levels: SupportedLevels) -> Self {
         Self { min: levels.min.get(), max: levels.max.get() }
+    }
+
+    /// Returns the levels that the message names.
+    pub const fn levels(self) -> SupportedLevels {
+        SupportedLevels::new(self.min, self.max)
     }
 }
 
@@ -171,15 +175,15 @@ mod tests {
 
     #[test]
     fn refusal_of_a_lower_level_names_the_step_between() {
-        let supported = SupportedLevels { min: ClusterLevel::TEST, max: ClusterLevel::TEST };
+        let supported = SupportedLevels { min: TEST_LEVEL, max: TEST_LEVEL };
         let refusal = supported.check(ClusterLevel::FIRST, "0.1.0").unwrap_err().to_string();
-        let step = format!("first upgrade to Quipu {}, and run", ClusterLevel::TEST.first_release());
+        let step = format!("first upgrade to Quipu {}, and run", TEST_LEVEL.first_release());
         assert!(refusal.contains(&step), "{refusal}");
     }
 
     #[test]
     fn release_does_not_support_the_level_of_tests() {
-        assert!(!SupportedLevels::RELEASED.contains(ClusterLevel::TEST));
-        assert!(SupportedLevels::WITH_TEST_LEVEL.contains(ClusterLevel::LATEST));
+        assert!(!SupportedLevels::RELEASED.contains(TEST_LEVEL));
+        assert!(WITH_TEST_LEVEL.contains(ClusterLevel::LATEST));
     }
 }

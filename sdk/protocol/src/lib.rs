@@ -43,7 +43,7 @@ pub use identifiers::{
     BootCount, CheckpointId, ClusterId, Generation, Incarnation, Index, LogId, MemberId, NodeId, ProducerEpoch,
     ProducerId, ReplicaId, Sequence, Term, Timestamp, WriterEpoch,
 };
-pub use levels::{ClusterLevel, SupportedLevels, UnsupportedLevel};
+pub use levels::{ClusterLevel, SupportedLevels, TEST_LEVEL, TEST_LEVEL_VARIABLE, UnsupportedLevel, WITH_TEST_LEVEL};
 pub use log_config::{
     BadSetting, CURSOR_EXPIRY_MS, CleanupPolicy, KEPT_CHECKPOINTS, LOG_SETTINGS, LogAlteration, LogConfig, LogSetting,
     LogUnit, MAX_KEPT_CHECKPOINTS, ParseSettingError, Writers,

@@ -150,7 +150,7 @@ impl FromMessage<v1::NodeStatus> for NodeStatus {
             state,
             absent_replicas: FromMessage::of(node.absent_replicas.unwrap_or_default()),
             version: node.version,
-            supported_levels: node.supported_levels.unwrap_or_default().into(),
+            supported_levels: node.supported_levels.unwrap_or_default().levels(),
             level: (node.level != 0).then_some(ClusterLevel::new(node.level)),
             upgraded_at: (node.upgraded_at != 0).then_some(Timestamp::new(node.upgraded_at)),
             journal: FromMessage::of(node.journal),

@@ -13,13 +13,8 @@ pub mod tls;
 use std::path::Path;
 use std::sync::Arc;
 
-use quipu_protocol::SupportedLevels;
 use quipu_protocol::environment::Environment;
-
-/// With the value 1, the program plays the next release, by a level that exists only in tests. No release can open the
-/// data of a cluster that has been raised to that level.
-#[doc(hidden)]
-pub const TEST_LEVEL_VARIABLE: &str = "QUIPU_UNSAFE_TEST_LEVEL";
+use quipu_protocol::{SupportedLevels, TEST_LEVEL_VARIABLE, WITH_TEST_LEVEL};
 
 /// Returns the operating system's clocks, randomness, tasks and network.
 ///
@@ -40,7 +35,7 @@ pub fn environment() -> Environment {
 /// Returns the levels of this build.
 pub fn supported_levels() -> SupportedLevels {
     let plays_next_release = std::env::var_os(TEST_LEVEL_VARIABLE).is_some_and(|value| value == "1");
-    if plays_next_release { SupportedLevels::WITH_TEST_LEVEL } else { SupportedLevels::RELEASED }
+    if plays_next_release { WITH_TEST_LEVEL } else { SupportedLevels::RELEASED }
 }
 
 /// Same as [`environment`], with TLS. `certificates` is a directory with the files that the module

@@ -127,7 +127,7 @@ fn check_all_support(level: ClusterLevel, answers: &Answers) -> Result<(), v1::E
     let mut lacking = Vec::new();
     let mut down = Vec::new();
     for (node, answer) in answers {
-        match answer.as_ref().map(|from| SupportedLevels::from(from.supported_levels.unwrap_or_default())) {
+        match answer.as_ref().map(|from| from.supported_levels.unwrap_or_default().levels()) {
             Some(supported) if supported.contains(level) => {}
             Some(_) => lacking.push(*node),
             None => down.push(*node),

@@ -1,6 +1,6 @@
 //! The version of this build, and its differences from an installed one.
 
-use quipu_protocol::{ClusterLevel, SupportedLevels};
+use quipu_protocol::{TEST_LEVEL, WITH_TEST_LEVEL};
 use quipu_sdk::system::supported_levels;
 
 /// Suffix of the version that a node reports to its cluster if its build is not optimized.
@@ -36,8 +36,8 @@ pub fn version() -> String {
 
 /// Returns the version that a node reports to its cluster, such as `0.1.0+unoptimized`.
 pub fn version_of_node() -> String {
-    if supported_levels() == SupportedLevels::WITH_TEST_LEVEL {
-        return ClusterLevel::TEST.first_release().to_owned();
+    if supported_levels() == WITH_TEST_LEVEL {
+        return TEST_LEVEL.first_release().to_owned();
     }
     if is_optimized() { NUMBER.to_owned() } else { format!("{NUMBER}{QUICK_SUFFIX}") }
 }

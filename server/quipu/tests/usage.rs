@@ -104,7 +104,8 @@ fn help_lists_connection_options_only_for_commands_that_connect() {
 fn build_says_whether_it_is_optimized_and_what_it_lacks() {
     let is_quick = std::path::Path::new(env!("CARGO_BIN_EXE_quipu")).ends_with("debug/quipu");
     let version = text(&quipu(&["--version"]).stdout);
-    assert!(version.contains("commit") && version.contains(", level 1"), "{version}");
+    let levels = format!(", {}", quipu_sdk::SupportedLevels::RELEASED);
+    assert!(version.contains("commit") && version.contains(&levels), "{version}");
     assert_eq!(version.contains("not optimized"), is_quick, "{version}");
     assert_eq!(version.contains("without RocksDB"), !cfg!(feature = "rocksdb"), "{version}");
     assert_eq!(version.contains("without cloud stores"), !cfg!(feature = "cloud"), "{version}");

@@ -8,7 +8,7 @@ use quipu_formats::peer::{Frame, Introduction, JoinRequest, ProposeRequest, fram
 use quipu_formats::stored;
 use quipu_protocol::v1::backups_client::BackupsClient;
 use quipu_protocol::v1::cluster_client::ClusterClient;
-use quipu_protocol::{ClusterLevel, SupportedLevels, v1};
+use quipu_protocol::{SupportedLevels, TEST_LEVEL, WITH_TEST_LEVEL, v1};
 
 use crate::node::{Node, within};
 
@@ -16,7 +16,8 @@ use crate::node::{Node, within};
 const UNKNOWN_FIELD: u32 = 999;
 
 fn peer() -> Introduction {
-    Introduction { node: 2, incarnation: 7, boot_count: 1, boot: 7, ..Introduction::default() }
+    let supported_levels = Some(v1::SupportedLevels::of(SupportedLevels::RELEASED));
+    Introduction { node: 2, incarnation: 7, boot_count: 1, boot: 7, supported_levels, ..Introduction::default() }
 }
 
 async fn cluster_id(node: &Node) -> u64 {
@@ -27,8 +28,8 @@ async fn cluster_id(node: &Node) -> u64 {
 #[tokio::test]
 async fn build_that_has_dropped_the_level_of_the_cluster_cannot_join() {
     let node = Node::with_log().await;
-    let later = SupportedLevels { min: ClusterLevel::TEST, max: ClusterLevel::TEST };
-    let from = Introduction { supported_levels: Some(later.into()), ..peer() };
+    let later = SupportedLevels { min: TEST_LEVEL, max: TEST_LEVEL };
+    let from = Introduction { supported_levels: Some(v1::SupportedLevels::of(later)), ..peer() };
 
     let reply = within(PeersClient::new(node.channel()).join(JoinRequest { from: Some(from) })).await;
 
@@ -41,7 +42,7 @@ async fn build_that_has_dropped_the_level_of_the_cluster_cannot_join() {
 #[tokio::test]
 async fn member_with_a_later_build_is_admitted() {
     let node = Node::with_log().await;
-    let supported_levels = Some(SupportedLevels::WITH_TEST_LEVEL.into());
+    let supported_levels = Some(v1::SupportedLevels::of(WITH_TEST_LEVEL));
     let from = Introduction { cluster_id: cluster_id(&node).await, supported_levels, ..peer() };
 
     let frames = stream::iter([Frame { kind: Some(frame::Kind::Introduction(from)) }]);
@@ -70,8 +71,7 @@ async fn leader_does_not_propose_a_command_without_its_unknown_field() {
 #[tokio::test]
 async fn state_from_the_backup_of_a_later_level_is_refused() {
     let node = Node::with_log().await;
-    let of_later_level =
-        stored::ImportCluster { level: ClusterLevel::TEST.get(), ..Default::default() }.encode_to_vec();
+    let of_later_level = stored::ImportCluster { level: TEST_LEVEL.get(), ..Default::default() }.encode_to_vec();
     let mut with_unknown_field = stored::ImportCluster::default().encode_to_vec();
     prost::encoding::uint64::encode(UNKNOWN_FIELD, &1, &mut with_unknown_field);
 

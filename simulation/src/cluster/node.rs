@@ -14,7 +14,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quipu_protocol::SupportedLevels;
+use quipu_protocol::{SupportedLevels, WITH_TEST_LEVEL};
 use quipu_server::config::{ConfigError, ServerConfig};
 use quipu_server::{NodeEnvironment, Server};
 use quipu_storage::{Disk, Kv, MemoryDisk, MemoryKv};
@@ -137,7 +137,7 @@ impl Node {
 
     /// Returns true if its last process has run the build of the next release.
     pub(crate) fn ran_next_release(&self) -> bool {
-        self.state.lock().build == SupportedLevels::WITH_TEST_LEVEL
+        self.state.lock().build == WITH_TEST_LEVEL
     }
 
     /// Number of processes that were started.

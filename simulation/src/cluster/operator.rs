@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use quipu_formats::stored;
 use quipu_formats::stored::catalog_command::Command;
 use quipu_node::{PlacementError, RaftNode};
-use quipu_protocol::{ClusterLevel, v1};
+use quipu_protocol::{TEST_LEVEL, v1};
 use quipu_raft::machine::marked_command;
 use tokio::sync::Notify;
 
@@ -67,7 +67,7 @@ impl Operator {
 
     async fn finalize(&self, node: &RaftNode, recorder: &Recorder) {
         self.finalizations.lock().push(now());
-        match node.upgrades().finalize(ClusterLevel::TEST).await {
+        match node.upgrades().finalize(TEST_LEVEL).await {
             Ok(_) => recorder.mark(now(), "upgrade-finalized"),
             Err(PlacementError::Refused(v1::Error { kind: Some(v1::error::Kind::UpgradeBlocked(_)), .. })) => {
                 self.finalizations.lock().pop();

@@ -29,8 +29,8 @@ pub(crate) mod tls;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quipu_protocol::SupportedLevels;
 use quipu_protocol::environment::{Clock, Environment, Tls};
+use quipu_protocol::{SupportedLevels, WITH_TEST_LEVEL};
 
 use crate::environment::relay::{MessageFaults, Relays};
 use clock::{SimulatedClock, Suspensions, WallClock};
@@ -67,7 +67,7 @@ pub(crate) struct Host {
 impl Host {
     /// Like [`new`](Self::new), for a host whose programs have to work with a cluster of either level.
     pub(crate) fn of_next_release(seed: u64, number: u64) -> Self {
-        Self { levels: Arc::new(Mutex::new(SupportedLevels::WITH_TEST_LEVEL)), ..Self::new(seed, number) }
+        Self { levels: Arc::new(Mutex::new(WITH_TEST_LEVEL)), ..Self::new(seed, number) }
     }
 
     /// Creates the host of this number under `seed`.

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quipu_protocol::{ClusterLevel, SupportedLevels};
+use quipu_protocol::{SupportedLevels, TEST_LEVEL, WITH_TEST_LEVEL};
 use quipu_state::catalog::Catalog;
 
 use super::{Run, WHOLE_LIMIT};
@@ -49,8 +49,8 @@ impl Run<'_> {
     fn check_finalization(&mut self, node: &Node) {
         let Some(server) = node.server() else { return };
         let upgrades = server.node().upgrades();
-        let is_in_catalog = upgrades.cluster_level() == Some(ClusterLevel::TEST);
-        if !is_in_catalog && upgrades.node_level() != ClusterLevel::TEST {
+        let is_in_catalog = upgrades.cluster_level() == Some(TEST_LEVEL);
+        if !is_in_catalog && upgrades.node_level() != TEST_LEVEL {
             return;
         }
         let Some(since) = self.finalizing_since() else {
@@ -92,7 +92,7 @@ impl Run<'_> {
             self.violated("way-back-stays-open", format!("node {number} ended with the former release: {why}"));
         }
         self.recorder.mark(self.now(), "former-release-refused");
-        *node.host.levels.lock() = SupportedLevels::WITH_TEST_LEVEL;
+        *node.host.levels.lock() = WITH_TEST_LEVEL;
         true
     }
 
@@ -101,9 +101,9 @@ impl Run<'_> {
         let stays_mixed = self.is_way_back_open() && self.cluster.draw().is_multiple_of(2);
         for node in self.cluster.nodes.clone().values() {
             if !stays_mixed {
-                *node.host.levels.lock() = SupportedLevels::WITH_TEST_LEVEL;
+                *node.host.levels.lock() = WITH_TEST_LEVEL;
             }
-            let has_next_release = *node.host.levels.lock() == SupportedLevels::WITH_TEST_LEVEL;
+            let has_next_release = *node.host.levels.lock() == WITH_TEST_LEVEL;
             if node.ran_next_release() != has_next_release {
                 self.restart(node.number);
             }
@@ -115,9 +115,8 @@ impl Run<'_> {
         if !self.nodes_with(SupportedLevels::RELEASED).is_empty() {
             return;
         }
-        let has_level = |node: &Node| {
-            node.server().is_some_and(|server| server.node().upgrades().node_level() == ClusterLevel::TEST)
-        };
+        let has_level =
+            |node: &Node| node.server().is_some_and(|server| server.node().upgrades().node_level() == TEST_LEVEL);
         let mut ask_at = self.now();
         let is_finalized = self.until(WHOLE_LIMIT, |run| {
             let is_done = run.cluster.nodes.values().all(|node| has_level(node));

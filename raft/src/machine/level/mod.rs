@@ -24,7 +24,7 @@ use bytes::Bytes;
 use prost::{DecodeError, Message};
 use quipu_formats::stored;
 use quipu_protocol::lossless::{self, Undecodable};
-use quipu_protocol::{ClusterLevel, SupportedLevels};
+use quipu_protocol::{ClusterLevel, SupportedLevels, TEST_LEVEL};
 use tokio::sync::{SetOnce, watch};
 
 use super::MachineError;
@@ -53,7 +53,7 @@ leveled!(LogCommand, LogState, CatalogCommand, Catalog, CoordinatorCommand, Grou
 
 /// Encodes a command as the entry that stores it.
 pub fn encode_command(command: &impl Leveled) -> Command {
-    if command.written_at() == ClusterLevel::TEST { marked_command(command) } else { Command::encode(command) }
+    if command.written_at() == TEST_LEVEL { marked_command(command) } else { Command::encode(command) }
 }
 
 /// The level of a node, which all its replicas share. Clones are handles to the same one.

@@ -1,4 +1,4 @@
-//! The feature of [the level that exists only in tests](ClusterLevel::TEST).
+//! The feature of [the level that exists only in tests](TEST_LEVEL).
 //!
 //! At that level each command begins with a *mark*, and each snapshot with the number of marks so far. The field is in
 //! no `.proto` file. So it is really unknown to a build without the level, as the fields of the next release will be.
@@ -7,7 +7,7 @@
 use bytes::{Buf as _, Bytes};
 use prost::Message;
 use prost::encoding::{WireType, decode_key, fixed64};
-use quipu_protocol::{ClusterLevel, SupportedLevels};
+use quipu_protocol::{SupportedLevels, TEST_LEVEL};
 
 use crate::types::Command;
 
@@ -32,7 +32,7 @@ pub(super) fn join(marks: u64, message: &impl Message) -> Bytes {
 
 /// Returns the number of marks, and the message behind them. A build without the level finds none.
 pub(super) fn split(encoded: &Bytes, supported: SupportedLevels) -> (u64, Bytes) {
-    if supported.contains(ClusterLevel::TEST) {
+    if supported.contains(TEST_LEVEL) {
         let mut rest = encoded.clone();
         if decode_key(&mut rest) == Ok((FIELD, WireType::SixtyFourBit))
             && let Ok(marks) = rest.try_get_u64_le()

@@ -1,4 +1,5 @@
 use futures_util::FutureExt as _;
+use quipu_protocol::{TEST_LEVEL, WITH_TEST_LEVEL};
 
 use super::*;
 
@@ -18,14 +19,14 @@ fn apply(group: &mut GroupLevel, command: &Command) -> Result<stored::LogCommand
 
 #[test]
 fn command_of_a_higher_level_raises_the_state_and_is_reported_to_the_node() {
-    let node = node(SupportedLevels::WITH_TEST_LEVEL);
+    let node = node(WITH_TEST_LEVEL);
     let mut group = GroupLevel::on(node.clone());
 
-    apply(&mut group, &encode_command(&command(ClusterLevel::TEST))).unwrap();
+    apply(&mut group, &encode_command(&command(TEST_LEVEL))).unwrap();
     apply(&mut group, &encode_command(&command(ClusterLevel::FIRST))).unwrap();
 
-    assert_eq!(group.get(), ClusterLevel::TEST, "a leader that lags does not lower it");
-    assert_eq!(*node.reached().borrow(), ClusterLevel::TEST);
+    assert_eq!(group.get(), TEST_LEVEL, "a leader that lags does not lower it");
+    assert_eq!(*node.reached().borrow(), TEST_LEVEL);
     assert_eq!(node.get(), ClusterLevel::FIRST, "the node writes at a level only once it has stored that");
 }
 
@@ -34,9 +35,9 @@ fn command_of_an_unsupported_level_ends_the_node() {
     let node = node(SupportedLevels::RELEASED);
     let mut group = GroupLevel::on(node.clone());
 
-    let error = apply(&mut group, &encode_command(&command(ClusterLevel::TEST))).unwrap_err();
+    let error = apply(&mut group, &encode_command(&command(TEST_LEVEL))).unwrap_err();
 
-    assert!(error.reason.starts_with(&format!("it has level {}, and this build", ClusterLevel::TEST)), "{error}");
+    assert!(error.reason.starts_with(&format!("it has level {TEST_LEVEL}, and this build")), "{error}");
     assert_eq!(group, GroupLevel::default());
     assert!(node.too_new().now_or_never().is_some());
 }
@@ -61,15 +62,15 @@ fn malformed_command_stops_only_its_replica() {
 
 #[test]
 fn snapshot_keeps_the_level_and_the_marks_and_an_older_build_refuses_it() {
-    let mut group = GroupLevel::on(node(SupportedLevels::WITH_TEST_LEVEL));
+    let mut group = GroupLevel::on(node(WITH_TEST_LEVEL));
     for _ in 0..3 {
-        apply(&mut group, &encode_command(&command(ClusterLevel::TEST))).unwrap();
+        apply(&mut group, &encode_command(&command(TEST_LEVEL))).unwrap();
     }
     let snapshot = group.encode_snapshot(&stored::LogState { level: group.get().get(), ..Default::default() });
 
     let mut restored = group.blank();
     restored.decode("a snapshot", &snapshot, stored::LogState::decode).unwrap();
-    assert_eq!((restored.get(), restored.test_marks), (ClusterLevel::TEST, 3));
+    assert_eq!((restored.get(), restored.test_marks), (TEST_LEVEL, 3));
 
     GroupLevel::default().decode("a snapshot", &snapshot, stored::LogState::decode).unwrap_err();
 }

@@ -35,11 +35,12 @@ pub(super) fn upgrade_obstacles(level: ClusterLevel, lacking: &[NodeId], down: &
     };
     let mut obstacles = Vec::new();
     if !lacking.is_empty() {
-        obstacles.push(format!("level {level} is not supported by {}: upgrade each of them", named(lacking)));
+        obstacles.push(format!("level {level} is not supported by {}: install the new release there", named(lacking)));
     }
     if !down.is_empty() {
         let down = named(down);
-        obstacles.push(format!("there is no answer from {down}: start each with the new build, or remove it"));
+        obstacles
+            .push(format!("there is no answer from {down}: start the new release there, on a new disk if need be"));
     }
     format!("the upgrade cannot be finalized, and nothing was changed: {}", obstacles.join("; "))
 }

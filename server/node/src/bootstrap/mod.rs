@@ -39,7 +39,7 @@ use cluster_check::MERGE;
 use quipu_formats::peer::refusal::Reason;
 use quipu_formats::peer::{self, Founder, Introduction, JoinReply, Joined, Refusal, join_reply};
 use quipu_formats::stored;
-use quipu_protocol::{ClusterId, ClusterLevel, Incarnation, NodeId, SupportedLevels};
+use quipu_protocol::{ClusterId, ClusterLevel, Incarnation, NodeId};
 use quipu_state::catalog::bootstrap_nodes;
 use quipu_storage::identity::{self, EMPTIED_FILE};
 use seeds::Answer;
@@ -292,7 +292,7 @@ fn other_cluster_name(me: &Introduction, other: &Introduction) -> Option<String>
 /// Describes the difference if the build of `other` has other levels than that of this node. A new cluster begins with
 /// the highest level of its founders, so they have to agree on it.
 fn other_levels(me: &Introduction, other: &Introduction) -> Option<String> {
-    let [own, theirs] = [me, other].map(|from| SupportedLevels::from(from.supported_levels.unwrap_or_default()));
+    let [own, theirs] = [me, other].map(|from| from.supported_levels.unwrap_or_default().levels());
     (own != theirs).then(|| {
         format!(
             "node {} supports {theirs}, and this node {own}: run one release on all nodes of a new cluster",
@@ -307,7 +307,7 @@ fn wait(reason: String) -> Decision {
 
 /// Highest level that the build of a node supports.
 fn highest_level(node: &Introduction) -> ClusterLevel {
-    SupportedLevels::from(node.supported_levels.unwrap_or_default()).max
+    node.supported_levels.unwrap_or_default().levels().max
 }
 
 fn founders_of(founders: &[Founder]) -> Founders {

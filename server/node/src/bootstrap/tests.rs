@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
 use quipu_formats::peer::{Founder, Introduction, NodeAddress};
-use quipu_protocol::{ClusterId, ClusterLevel, NodeId, SupportedLevels};
+use quipu_protocol::{ClusterId, ClusterLevel, NodeId, WITH_TEST_LEVEL, v1};
 use quipu_raft::peers::refusal;
 
 use super::seeds::{self, Answer};
@@ -82,7 +82,7 @@ fn late_founder_joins_the_cluster_that_lists_it() {
 #[test]
 fn late_founder_with_a_later_build_keeps_the_level_that_the_others_have_decided() {
     let founders = [founder(1, 10), founder(2, 20), founder(3, 30)];
-    let upgraded = Introduction { supported_levels: Some(SupportedLevels::WITH_TEST_LEVEL.into()), ..new_node(2, 20) };
+    let upgraded = Introduction { supported_levels: Some(v1::SupportedLevels::of(WITH_TEST_LEVEL)), ..new_node(2, 20) };
     let decision = decide(&upgraded, &answers(&[(1, Some(member(1, 10, &founders))), (3, None)]), 0);
     assert!(matches!(decision, Decision::Create { level: ClusterLevel::FIRST, .. }), "{decision:?}");
 }

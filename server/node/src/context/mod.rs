@@ -14,7 +14,7 @@ use progress::Progress;
 use quipu_formats::peer::{self, DiskStart, Founder, Introduction};
 use quipu_formats::stored;
 use quipu_protocol::environment::{Clock, Environment, Task};
-use quipu_protocol::{ClusterId, ClusterLevel, Incarnation, NodeAddress, NodeId, SupportedLevels, Writers};
+use quipu_protocol::{ClusterId, ClusterLevel, Incarnation, NodeAddress, NodeId, SupportedLevels, Writers, v1};
 use quipu_raft::clocks::NodeClock;
 use quipu_raft::group::Resources;
 use quipu_raft::machine::NodeLevel;
@@ -422,7 +422,7 @@ fn introduction(
         kafka_endpoints: config.bootstrap.kafka_endpoints.clone(),
         recovered_from: identity.recovered_from.clone(),
         version: config.process.version.clone(),
-        supported_levels: Some(supported.into()),
+        supported_levels: Some(v1::SupportedLevels::of(supported)),
         level: identity.level,
     }
 }

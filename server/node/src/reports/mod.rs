@@ -181,7 +181,7 @@ impl Reports {
         self.catalog.view(|catalog| {
             if let Some(registered) = catalog.nodes().get(&node) {
                 status.version.clone_from(&registered.version);
-                status.supported_levels = Some(registered.supported_levels.into());
+                status.supported_levels = Some(v1::SupportedLevels::of(registered.supported_levels));
                 status.upgraded_at = registered.upgraded_at.get();
             }
         });

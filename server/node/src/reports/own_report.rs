@@ -46,7 +46,7 @@ impl Reports {
         report.voters = groups.iter().filter_map(|group| self.voters_of(LogId::new(*group))).collect();
         let mut status = v1::NodeStatus {
             version: process.version.clone(),
-            supported_levels: Some(self.context.level().supported().into()),
+            supported_levels: Some(v1::SupportedLevels::of(self.context.level().supported())),
             level: self.context.level().get().get(),
             journal: Some(self.journal_counters()),
             cpu_micros: (process.cpu_micros)(),

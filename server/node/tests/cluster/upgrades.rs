@@ -5,14 +5,14 @@ use std::time::Duration;
 use quipu_formats::stored;
 use quipu_node::{Fatal, PlacementError};
 use quipu_protocol::v1::error::Kind;
-use quipu_protocol::{ClusterLevel, Offset, SupportedLevels, v1};
+use quipu_protocol::{ClusterLevel, Offset, SupportedLevels, TEST_LEVEL, WITH_TEST_LEVEL, v1};
 use quipu_raft::machine::marked_command;
 use quipu_state::catalog::Catalog;
 
 use crate::cluster::{Cluster, log_name};
 
 const FORMER: SupportedLevels = SupportedLevels::RELEASED;
-const NEXT: SupportedLevels = SupportedLevels::WITH_TEST_LEVEL;
+const NEXT: SupportedLevels = WITH_TEST_LEVEL;
 
 async fn restart_with(cluster: &mut Cluster, id: u64, levels: SupportedLevels) {
     cluster.kill(id);
@@ -29,7 +29,7 @@ async fn upgrade_all(cluster: &mut Cluster) {
 
 /// Asks node 1 until the cluster gives a final answer. A node that has just started may not be registered yet.
 async fn finalize(cluster: &Cluster) -> Result<v1::FinalizeUpgradeResponse, v1::UpgradeBlocked> {
-    let attempt = async || match cluster.node(1).upgrades().finalize(ClusterLevel::TEST).await {
+    let attempt = async || match cluster.node(1).upgrades().finalize(TEST_LEVEL).await {
         Ok(finalized) => Some(Ok(finalized)),
         Err(PlacementError::Refused(v1::Error { kind: Some(Kind::UpgradeBlocked(blocked)), .. })) => Some(Err(blocked)),
         Err(_) => None,
@@ -60,7 +60,7 @@ async fn finalization_is_refused_while_a_node_lacks_the_level_or_is_down() {
     cluster.kill(3);
     assert_eq!(finalize(&cluster).await.unwrap_err().down, [3]);
 
-    assert_eq!(cluster.node(1).upgrades().cluster_level(), Some(ClusterLevel::FIRST));
+    assert_eq!(cluster.node(1).upgrades().cluster_level(), Some(ClusterLevel::LATEST));
     restart_with(&mut cluster, 3, FORMER).await;
 }
 
@@ -93,9 +93,9 @@ async fn former_release_cannot_join_a_finalized_cluster_with_an_empty_disk() {
     cluster.start(3).await;
 
     let reason = need_for_another_release(&cluster, 3).await;
-    assert!(reason.ends_with(&format!("it needs Quipu {} or later", ClusterLevel::TEST.first_release())), "{reason}");
+    assert!(reason.ends_with(&format!("it needs Quipu {} or later", TEST_LEVEL.first_release())), "{reason}");
     restart_with(&mut cluster, 3, NEXT).await;
-    assert_eq!(cluster.node(3).upgrades().node_level(), ClusterLevel::TEST);
+    assert_eq!(cluster.node(3).upgrades().node_level(), TEST_LEVEL);
 }
 
 #[tokio::test(start_paused = true)]
@@ -131,7 +131,7 @@ async fn new_cluster_waits_for_equal_builds_and_begins_at_their_highest_level() 
 
     restart_with(&mut cluster, 2, NEXT).await;
 
-    assert_eq!(cluster.node(2).upgrades().cluster_level(), Some(ClusterLevel::TEST));
+    assert_eq!(cluster.node(2).upgrades().cluster_level(), Some(TEST_LEVEL));
 }
 
 #[tokio::test(start_paused = true)]
@@ -150,6 +150,6 @@ async fn recovered_cluster_keeps_the_level_of_its_original() {
     cluster.start(1).await;
     cluster.ready(1).await;
 
-    assert_eq!(cluster.node(1).upgrades().cluster_level(), Some(ClusterLevel::TEST));
+    assert_eq!(cluster.node(1).upgrades().cluster_level(), Some(TEST_LEVEL));
     assert_eq!(cluster.append("orders", "recovered").await.start(), end);
 }

@@ -1,6 +1,6 @@
 //! The steps of an upgrade, as faults.
 
-use quipu_protocol::{LogId, SupportedLevels};
+use quipu_protocol::{LogId, SupportedLevels, WITH_TEST_LEVEL};
 use quipu_raft::Role;
 
 use super::{Draw, Kind, Strike, Undo};
@@ -15,10 +15,10 @@ impl Run<'_> {
                 let old = self.nodes_with(SupportedLevels::RELEASED);
                 let one = draw.one(&old)?;
                 let nodes = if draw.below(3) == 0 { old } else { vec![one] };
-                Some(self.replace_builds(nodes, SupportedLevels::WITH_TEST_LEVEL, draw))
+                Some(self.replace_builds(nodes, WITH_TEST_LEVEL, draw))
             }
             Kind::RollBack => {
-                let node = draw.one(&self.nodes_with(SupportedLevels::WITH_TEST_LEVEL))?;
+                let node = draw.one(&self.nodes_with(WITH_TEST_LEVEL))?;
                 Some(self.replace_builds(vec![node], SupportedLevels::RELEASED, draw))
             }
             Kind::Finalize => {

@@ -5,7 +5,7 @@
 
 use quipu_formats::peer::Refusal;
 use quipu_formats::stored;
-use quipu_protocol::{ApiError, ClusterLevel, NodeId, SupportedLevels, Timestamp};
+use quipu_protocol::{ApiError, ClusterLevel, NodeId, Timestamp, v1};
 use quipu_raft::machine::{GroupLevel, MachineError, NodeLevel};
 use quipu_raft::peers::level_refusal;
 
@@ -66,7 +66,7 @@ impl Catalog {
 
     /// Refuses the start of a build that cannot run in this cluster.
     pub(super) fn check_build(&self, registration: &stored::RegisterNode) -> Result<(), Refusal> {
-        match registration.supported_levels.map(SupportedLevels::from) {
+        match registration.supported_levels.map(v1::SupportedLevels::levels) {
             Some(supported) if !supported.contains(self.level()) => Err(level_refusal(self.level(), supported)),
             _ => Ok(()),
         }
@@ -75,7 +75,7 @@ impl Catalog {
     /// Records the build with which the node `id` has started at the time `stamp`.
     pub(super) fn record_build(&mut self, id: NodeId, registration: &stored::RegisterNode, stamp: Timestamp) {
         let (Some(node), Some(supported)) = (self.nodes.get_mut(&id), registration.supported_levels) else { return };
-        let supported = SupportedLevels::from(supported);
+        let supported = supported.levels();
         if supported.max != node.supported_levels.max {
             node.upgraded_at = stamp;
         }

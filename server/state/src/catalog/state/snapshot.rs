@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quipu_formats::stored;
 use quipu_protocol::{
-    ApiError, BootCount, ClusterId, Incarnation, LogId, NameError, NodeId, ReplicaId, Timestamp, UserName,
+    ApiError, BootCount, ClusterId, Incarnation, LogId, NameError, NodeId, ReplicaId, Timestamp, UserName, v1,
 };
 use quipu_raft::machine::GroupLevel;
 
@@ -155,7 +155,7 @@ impl CatalogNode {
             kafka_endpoints: self.kafka_endpoints.clone(),
             is_dead: self.is_dead,
             version: self.version.clone(),
-            supported_levels: Some(self.supported_levels.into()),
+            supported_levels: Some(v1::SupportedLevels::of(self.supported_levels)),
             upgraded_at: self.upgraded_at.get(),
             successor: self.successor.map_or(0, NodeId::get),
         }
@@ -170,7 +170,7 @@ impl CatalogNode {
             kafka_endpoints: node.kafka_endpoints,
             is_dead: node.is_dead,
             version: node.version,
-            supported_levels: node.supported_levels.unwrap_or_default().into(),
+            supported_levels: node.supported_levels.unwrap_or_default().levels(),
             upgraded_at: Timestamp::new(node.upgraded_at),
             incarnation: Incarnation::new(node.incarnation),
             boot_count: BootCount::new(node.boot_count),
