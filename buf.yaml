@@ -7,8 +7,16 @@ modules:
     breaking:
       use: [FILE]
 
-  # Only Quipu reads stored messages and those between nodes. Names may change, and a field may go if its number is reserved.
+  # Only Quipu reads stored messages and those between nodes. So names may change.
   - path: storage/formats/proto
     breaking:
-      # The name of a call is on the wire too, and the category WIRE alone would let it go.
-      use: [WIRE, PACKAGE_SERVICE_NO_DELETE, RPC_NO_DELETE]
+      use:
+        - WIRE
+        # The name of a call is on the wire too.
+        - PACKAGE_SERVICE_NO_DELETE
+        - RPC_NO_DELETE
+        # A node refuses data that it would encode to fewer bytes, since it takes the rest for the field of a later release.
+        - FIELD_NO_DELETE
+        - FIELD_SAME_CARDINALITY
+        - FIELD_SAME_TYPE
+        - ENUM_VALUE_NO_DELETE
