@@ -59,7 +59,7 @@ test: set-up-tests ## test every feature and guarantee, or with NAMES="a b" run 
 	scripts/test $(NAMES)
 
 .PHONY: test-long
-test-long: set-up-tests ## run the tests of scale, sweeps, seeded bugs, fuzzing, Kafka's programs and the queue, or the PARTS named
+test-long: set-up-tests ## run all that takes long, such as sweeps, seeded bugs, fuzzing and Kafka's programs, or the PARTS named
 	$(if $(NAMES),scripts/test --long $(NAMES),scripts/test-long $(PARTS))
 
 .PHONY: test-kafka
