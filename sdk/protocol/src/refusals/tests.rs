@@ -49,6 +49,7 @@ pub(crate) fn one_of_each_kind() -> Vec<v1::Error> {
         v1::Error::quota_exceeded("logs", 4),
         v1::Error::unknown_user("billing"),
         v1::Error::user_exists("billing"),
+        v1::Error::upgrade_blocked(ClusterLevel::new(2), &[node], &[NodeId::new(5)]),
     ];
     let named: Vec<&str> = errors.iter().filter_map(|error| Some(error.kind.as_ref()?.refusal().name)).collect();
     assert_eq!(named, NAMES, "an error of each kind");

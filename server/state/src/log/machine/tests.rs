@@ -469,12 +469,12 @@ fn exclusive_log_without_a_writer_refuses_the_epoch_0() {
 }
 
 #[test]
-fn entry_with_other_rules_is_refused_by_name() {
+fn entry_of_a_later_level_is_refused_by_name() {
     let command = Some(stored::log_command::Command::Append(stored::AppendBatches::default()));
     let entry =
         stored::LogCommand { stamp: NOW, command, level: 6, steady_ms: u64::MAX, ..Default::default() }.encode_to_vec();
     let error = LogMachine::new().apply(id(1), &entry.into()).unwrap_err().to_string();
-    assert!(error.contains("it uses rules 6, and this build only 0"), "{error}");
+    assert!(error.contains("it has level 6, and this build supports only"), "{error}");
 }
 
 const DAY: i64 = 24 * 60 * 60 * 1000;
