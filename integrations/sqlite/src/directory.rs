@@ -45,7 +45,7 @@ pub struct LocalCopy {
 /// A locked directory.
 pub(crate) struct Directory {
     database: PathBuf,
-    _lock: File,
+    lock: File,
 }
 
 /// The content of a directory at the start.
@@ -83,6 +83,14 @@ impl LocalCopy {
     }
 }
 
+impl Drop for Directory {
+    fn drop(&mut self) {
+        // Closing the file is not enough. A child process that another thread is starting has the file open too, and
+        // would keep the lock until it executes its program.
+        let _ = self.lock.unlock();
+    }
+}
+
 impl Directory {
     /// Locks `directory` for this process, creating it if it is missing. Removes the files of interrupted imports.
     pub(crate) fn lock(directory: &Path) -> Result<Self, Error> {
@@ -96,7 +104,7 @@ impl Directory {
             TryLockError::Error(error) => failed(error),
         })?;
         remove_leftovers_of_imports(directory).map_err(failed)?;
-        Ok(Self { database, _lock: lock })
+        Ok(Self { database, lock })
     }
 
     /// Path of the database file.
@@ -202,4 +210,20 @@ fn read_label(path: &Path) -> io::Result<Option<Label>> {
     let mut bytes = Vec::new();
     file.take(label::FILE_BYTES as u64).read_to_end(&mut bytes)?;
     Label::decode(&bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lock_ends_with_its_directory_although_a_child_process_has_inherited_the_file() {
+        let files = tempfile::tempdir().unwrap();
+        let directory = Directory::lock(files.path()).unwrap();
+        let _inherited = directory.lock.try_clone().unwrap();
+
+        drop(directory);
+
+        assert!(Directory::lock(files.path()).is_ok());
+    }
 }

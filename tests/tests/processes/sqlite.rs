@@ -315,7 +315,8 @@ async fn lost_cluster_and_wrong_address_keep_the_local_database_which_another_cl
     );
     within(alone.close()).await;
     drop(alone);
-    assert!(matches!(refusal(config(&other.bootstrap(), &directory)).await, Some(Error::OtherDatabase { .. })));
+    let of_other_cluster = refusal(config(&other.bootstrap(), &directory)).await;
+    assert!(matches!(of_other_cluster, Some(Error::OtherDatabase { .. })), "{of_other_cluster:?}");
     let by_default = Config::new([other.bootstrap()], LOG.parse()?, other.directory().join("new"));
     assert!(matches!(refusal(by_default).await, Some(Error::NoLog(_))));
     assert!(fs::read(directory.join("quipu-cache.db"))? == before);

@@ -43,8 +43,8 @@ pub struct SystemDisk {
     removals: Removals,
     /// Pretended size of the file system: see [`Self::with_capacity`].
     capacity: Option<u64>,
-    /// Only kept open: closing it releases the directory.
-    _lock: File,
+    /// Only kept: dropping it releases the directory.
+    _lock: HeldLock,
 }
 
 #[derive(Default)]
@@ -302,8 +302,20 @@ impl Disk for SystemDisk {
 }
 
 enum Lock {
-    Taken(File),
+    Taken(HeldLock),
     HeldBy(Option<u32>),
+}
+
+/// The locked file.
+#[derive(Debug)]
+struct HeldLock(File);
+
+impl Drop for HeldLock {
+    fn drop(&mut self) {
+        // Closing the file is not enough. A child process that another thread is starting has the file open too, and
+        // would keep the lock until it executes its program.
+        let _ = self.0.unlock();
+    }
 }
 
 fn take_lock(root: &Path) -> io::Result<Lock> {
@@ -324,7 +336,7 @@ fn take_lock(root: &Path) -> io::Result<Lock> {
     let holder = format!("{}\n", std::process::id());
     let written = lock.write_all(holder.as_bytes()).map_or(0, |()| holder.len());
     lock.set_len(written as u64)?;
-    Ok(Lock::Taken(lock))
+    Ok(Lock::Taken(HeldLock(lock)))
 }
 
 /// Creates the data directory and those above it, each durable in its parent.
