@@ -1,6 +1,7 @@
 //! Resources that all components of a node share, and their start from a data directory.
 
 mod activity;
+mod identity_file;
 mod progress;
 mod waiting_nodes;
 
@@ -9,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use activity::JournalActivity;
+use identity_file::IdentityFile;
 use parking_lot::Mutex;
 use progress::Progress;
 use quipu_formats::peer::{self, DiskStart, Founder, Introduction};
@@ -47,10 +49,7 @@ pub(crate) struct NodeContext {
     unattributed_damage: Option<Damage>,
     activity: Arc<JournalActivity>,
     peers: Arc<Peers>,
-    /// The content of the data directory's identity file.
-    identity: Mutex<stored::Identity>,
-    /// The level in that identity.
-    level: NodeLevel,
+    identity: IdentityFile,
     progress: Progress,
     waiting_nodes: WaitingNodes,
     /// The tasks that were started with [`spawn`](Self::spawn). Dropping a task cancels it.
@@ -155,8 +154,7 @@ impl NodeContext {
             kv,
             journal,
             peers,
-            level: NodeLevel::new(supported, ClusterLevel::new(identity.level)),
-            identity: Mutex::new(identity),
+            identity: IdentityFile::new(identity, supported),
             tasks: Mutex::default(),
         }))
     }
@@ -221,26 +219,26 @@ impl NodeContext {
     }
 
     pub(crate) fn identity(&self) -> stored::Identity {
-        self.identity.lock().clone()
+        self.identity.content().clone()
     }
 
     pub(crate) fn level(&self) -> &NodeLevel {
-        &self.level
+        self.identity.level()
     }
 
     /// Returns the state of a catalog that has applied nothing, for a replica on this node.
     pub(crate) fn blank_catalog(&self) -> Catalog {
-        Catalog::default().on(self.level.clone())
+        Catalog::default().on(self.level().clone())
     }
 
     /// Returns the state of `log` before its first entry, for a replica on this node.
     pub(crate) fn blank_log(&self, log: &CatalogLog) -> LogMachine {
-        LogMachine::with_exclusive(log.config.writers == Writers::Exclusive).on(self.level.clone())
+        LogMachine::with_exclusive(log.config.writers == Writers::Exclusive).on(self.level().clone())
     }
 
     /// Incarnation of the disk on which the node runs.
     pub(crate) fn disk_incarnation(&self) -> Incarnation {
-        Incarnation::new(self.identity.lock().incarnation)
+        Incarnation::new(self.identity.content().incarnation)
     }
 
     /// Runs a task until the node ends.
@@ -259,12 +257,8 @@ impl NodeContext {
 
     /// Makes the node's cluster and its level durable, and includes them in the introduction to peers.
     pub(crate) fn remember_cluster(&self, change: impl FnOnce(&mut stored::Identity)) -> Result<(), Fatal> {
-        let mut identity = self.identity.lock();
-        let mut changed = identity.clone();
-        change(&mut changed);
-        identity::write(&*self.disk, &changed).map_err(|error| Fatal::Storage { reason: error.to_string() })?;
-        *identity = changed;
-        self.level.on_stored(ClusterLevel::new(identity.level));
+        let updated = self.identity.update(&*self.disk, change);
+        let identity = updated.map_err(|error| Fatal::Storage { reason: error.to_string() })?;
         for peer in &identity.peers {
             self.peers.set_address(NodeId::new(peer.node), &peer.address);
         }
@@ -280,26 +274,17 @@ impl NodeContext {
 
     /// Raises the level of the data directory. From then on the node writes at that level, and refuses older builds.
     pub(crate) fn store_level(&self, level: ClusterLevel) -> Result<(), IdentityError> {
-        let mut identity = self.identity.lock();
-        let mut changed = identity.clone();
-        identity::raise_level(&mut changed, level);
-        identity::write(&*self.disk, &changed)?;
-        *identity = changed;
-        self.level.on_stored(level);
+        let identity = self.identity.update(&*self.disk, |identity| identity::raise_level(identity, level))?;
         self.peers.introduce(|me| me.level = identity.level);
         Ok(())
     }
 
     /// Saves the addresses of the peers, for a start without a configured list.
     pub(crate) fn remember_peers(&self, peers: Vec<stored::NodeAddress>) -> Result<(), IdentityError> {
-        let mut identity = self.identity.lock();
-        if identity.peers == peers {
+        if self.identity.content().peers == peers {
             return Ok(());
         }
-        let changed = stored::Identity { peers, ..identity.clone() };
-        identity::write(&*self.disk, &changed)?;
-        *identity = changed;
-        Ok(())
+        self.identity.update(&*self.disk, |identity| identity.peers = peers).map(drop)
     }
 
     /// True if `node` is this node.
@@ -350,10 +335,11 @@ impl NodeContext {
 
     /// Stores that the node has shut down in order, which also makes it forget its crashes.
     fn record_shutdown(&self) {
-        let mut identity = self.identity.lock();
-        identity.is_running = false;
-        identity.restarted_after_crash_at = 0;
-        if let Err(error) = identity::write(&*self.disk, &identity) {
+        let shut_down = |identity: &mut stored::Identity| {
+            identity.is_running = false;
+            identity.restarted_after_crash_at = 0;
+        };
+        if let Err(error) = self.identity.update(&*self.disk, shut_down) {
             tracing::warn!(%error, "the shutdown was not recorded; the next start counts it as a crash");
         }
     }
