@@ -20,8 +20,8 @@ use crate::violation::Violation;
 
 // The highest numbers of seeds 40000 to 40149, and a little more. A leak shows by its growth.
 
-/// Tasks of an idle node.
-const OWN: u64 = 33;
+/// Tasks of an idle node with a listener for Kafka's clients. A run with one node reaches this number exactly.
+const OWN: u64 = 37;
 /// Tasks that are just ending: all connections break at once when they are reset.
 const ENDING: u64 = 24;
 /// 7 workers of openraft, compaction, 3 watchers, and the append queue or a coordinator.
