@@ -27,6 +27,7 @@ mod frame;
 #[doc(hidden)]
 pub mod fuzzing;
 mod gc;
+mod hooks;
 mod index;
 mod manifest;
 mod open;
@@ -54,6 +55,7 @@ use quipu_protocol::{Incarnation, Index, LogId};
 use crate::disk::Disk;
 use crate::kv::Kv;
 use gc::relocate::GcState;
+use hooks::Hooks;
 use manifest::{Manifest, Segment};
 use read::queue::{ReadClass, ReadQueue};
 use replay::index_store::IndexStore;
@@ -68,6 +70,7 @@ pub use config::{
 };
 pub use entry::{Entry, EntryId, ReplicaKey, ReplicaState, Vote};
 pub use error::{Damage, DamagedPart, JournalError, OpenError, ReadError};
+pub use hooks::{FailedHook, Hook};
 pub use peers::PeerCommit;
 pub use read::interleaved::{InterleavedDone, InterleavedEntries};
 pub use read::queue::{MAX_WAITING_CLIENT_READS, ReadTicket, WaitingReads};
@@ -91,12 +94,6 @@ pub type ReadDone = Box<dyn FnOnce(Result<Vec<Entry>, ReadError>) + Send>;
 
 /// Called once with the snapshot read; `None` if there is none.
 pub type SnapshotDone = Box<dyn FnOnce(Result<Option<(EntryId, Bytes)>, ReadError>) + Send>;
-
-/// Callback into the node that the journal calls repeatedly.
-pub type Hook = Box<dyn Fn() + Send + Sync>;
-
-/// Called with the reason when the journal stops.
-pub type FailedHook = Box<dyn Fn(&str) + Send + Sync>;
 
 /// A node's journal; clones share it.
 #[derive(Clone)]
@@ -541,37 +538,6 @@ struct Shared {
     prepare_writes: AtomicU64,
     /// Changed only on the background lane once the journal is open.
     background: Mutex<Background>,
-}
-
-/// Callbacks into the node.
-#[derive(Default)]
-struct Hooks {
-    activity: Slot<Hook>,
-    failed: Slot<FailedHook>,
-    seal: Slot<Hook>,
-    damage: Slot<Hook>,
-    space: Slot<Hook>,
-    read_pause: Slot<Hook>,
-}
-
-/// A hook that may be set.
-struct Slot<T>(Mutex<Option<Arc<T>>>);
-
-impl<T> Default for Slot<T> {
-    fn default() -> Self {
-        Self(Mutex::new(None))
-    }
-}
-
-impl<T> Slot<T> {
-    fn set(&self, hook: T) {
-        *self.0.lock() = Some(Arc::new(hook));
-    }
-
-    /// The hook, to be called without any lock.
-    fn get(&self) -> Option<Arc<T>> {
-        self.0.lock().clone()
-    }
 }
 
 /// State of the background lane.
