@@ -34,7 +34,9 @@ impl Scenario {
     /// Returns true if further restarts of nodes would disturb nothing that the scenario judges.
     pub(super) fn suits_upgrades(&self) -> bool {
         let is_judged_alone = self.has_second_processes() || self.burst.is_some() || self.full_disks.is_some();
-        self.component.is_none() && !is_judged_alone && !self.has_upgrades()
+        // An unnoticed copy is harmless only while a peer with the lost entries runs, and an upgrade could stop that peer.
+        let needs_a_witness = self.faults.iter().any(|fault| fault.kind == Kind::UnnoticedCopy);
+        self.component.is_none() && !is_judged_alone && !needs_a_witness && !self.has_upgrades()
     }
 
     /// Adds upgrades, roll-backs and finalizations at random times.
