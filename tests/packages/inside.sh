@@ -148,6 +148,7 @@ check_life_of_package() {
   check_equal "the node runs as its own user" quipu "$(on_machine stat --format %U "/proc/$process")"
   check_equal "the node listens only on loopback" "" "$(public_listeners)"
   check "the man page is installed" on_machine test -s /usr/share/man/man1/quipu-serve.1.gz
+  check "and that of quipu-postgres" on_machine test -s /usr/share/man/man1/quipu-postgres-receive.1.gz
   check "the completions are installed" on_machine test -s /usr/share/bash-completion/completions/quipu
   check_contains "quipu-postgres runs" "$version" "$(on_machine quipu-postgres --version)"
 

@@ -6,6 +6,7 @@ mod exit;
 mod fetch;
 mod init;
 mod invocation;
+mod man;
 mod receive;
 mod restore;
 mod serve;
@@ -51,14 +52,15 @@ impl CommandLine {
         Ok(parsed)
     }
 
-    /// Returns the command line with its help. `init` ignores the flags of a connection, and does not show them.
+    /// Returns the command line with its help. `init` and `man` ignore the flags of a connection, and hide them.
     pub fn described() -> clap::Command {
         // The help of `quipu` names its own commands and exit codes.
         let timeout = "Give up after this many seconds of retries, from 1 to 86400. Default: 30";
         let program = Self::command().mut_arg("timeout", |flag| flag.help(timeout).long_help(None));
         let global = program.get_arguments().filter(|argument| argument.is_global_set());
         let hidden: Vec<clap::Arg> = global.map(|argument| argument.clone().hide(true)).collect();
-        program.mut_subcommand("init", |init| init.args(hidden))
+        let hide_flags = |command: clap::Command| command.args(&hidden);
+        program.mut_subcommand("init", hide_flags).mut_subcommand("man", hide_flags)
     }
 }
 
@@ -105,14 +107,20 @@ pub enum PostgresCommand {
     /// Pass the same --source as to `receive`. Changes nothing, and needs no Quipu cluster. Exit code 0 means
     /// that no change is required.
     Init(init::InitArguments),
+    /// Write a manual page for each command to a directory.
+    Man(man::ManArguments),
 }
 
 impl PostgresCommand {
     /// Runs the command if it needs no Quipu cluster. Otherwise returns `None`, and [`run`](Self::run) applies.
     pub fn run_without_cluster<'a>(&'a self, environment: &'a Environment) -> LocalBoxFuture<'a, Option<ExitCode>> {
         Box::pin(async move {
-            let Self::Init(arguments) = self else { return None };
-            Some(arguments.run(environment).await.map_or_else(Failure::report, ExitCode::from))
+            let outcome = match self {
+                Self::Init(arguments) => arguments.run(environment).await,
+                Self::Man(arguments) => arguments.run(),
+                _ => return None,
+            };
+            Some(outcome.map_or_else(Failure::report, ExitCode::from))
         })
     }
 
@@ -137,6 +145,7 @@ impl PostgresCommand {
             Self::Takeover(arguments) => arguments.run(client, environment).await.map(|()| Exit::Success),
             Self::Status(arguments) => arguments.run(client, environment).await,
             Self::Init(arguments) => arguments.run(environment).await,
+            Self::Man(arguments) => arguments.run(),
         };
         outcome.map_or_else(Failure::report, ExitCode::from)
     }
