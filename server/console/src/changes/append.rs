@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_admin::escape::{command_line, quoted};
 use quipu_admin::failure::Failure;
 use quipu_sdk::{
@@ -79,7 +79,7 @@ fn choose_partition<'a>(
     Ok((partition, reason))
 }
 
-fn inputs(fields: &Fields) -> Markup {
+fn inputs(fields: &Fields) -> Html {
     // A browser drops the first line break of a text area, so each begins with one.
     html! {
         (input("Key", "key", fields.text("key"), "none"))
@@ -140,7 +140,7 @@ impl Draft {
         plan.pinning("id", id)
     }
 
-    fn preview(&self) -> Markup {
+    fn preview(&self) -> Html {
         let whole = |part: Option<&[u8]>| bytes::block(part, usize::MAX, false);
         let rows = html! {
             tr { td { "Key" } td.wrap { (whole(self.key.as_deref().map(str::as_bytes))) } }

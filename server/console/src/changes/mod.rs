@@ -16,7 +16,7 @@ mod transactions;
 mod users;
 
 use futures_util::future::BoxFuture;
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_admin::failure::Failure;
 
 use self::plan::{Change, Plan};
@@ -28,7 +28,7 @@ use crate::visit::Visit;
 pub(crate) async fn answer(visit: &Visit<'_>, name: &str, is_post: bool) -> Answer {
     let Change { title, back, inputs, plan } = describe(visit, name).await?;
     let page = Page::new(&title);
-    let has_inputs = !inputs.0.is_empty();
+    let has_inputs = !crate::html::is_empty(&inputs);
     if has_inputs && !is_post {
         return page.body(form(visit, &inputs, &back));
     }
@@ -80,7 +80,7 @@ async fn describe<'a>(visit: &'a Visit<'a>, name: &str) -> Result<Change<'a>, Fa
 }
 
 /// Renders the first step: a form with the change's `inputs`.
-fn form(visit: &Visit<'_>, inputs: &Markup, back: &str) -> Markup {
+fn form(visit: &Visit<'_>, inputs: &Html, back: &str) -> Html {
     html! { form.card.narrow method="post" {
         // These fields name the subject of the change. A visible input of the same name comes later, and overrides one.
         @for name in ["log", "topic", "group", "kind", "skip", "user"] {
@@ -94,7 +94,7 @@ fn form(visit: &Visit<'_>, inputs: &Markup, back: &str) -> Markup {
 
 /// Renders the second step: the loss, the preview and the shell command. Its form sends all fields again, with a random
 /// number in `confirmed` by which the session detects a repeated confirmation.
-fn review(visit: &Visit<'_>, plan: &Plan<'_>, title: &str, back: &str) -> Markup {
+fn review(visit: &Visit<'_>, plan: &Plan<'_>, title: &str, back: &str) -> Html {
     let review = visit.session.environment.random.next();
     let fields = visit.fields.with(&[
         ("token", &visit.session.token),

@@ -4,7 +4,7 @@
 //! future does nothing until it is awaited, so a request runs only the stages up to its own step.
 
 use futures_util::future::BoxFuture;
-use maud::Markup;
+use maud::Html;
 use quipu_admin::failure::Failure;
 
 use crate::html::layout::{Answer, Reply, redirect};
@@ -19,7 +19,7 @@ pub(super) struct Change<'a> {
     /// URL to which the button "Cancel" leads.
     pub(super) back: String,
     /// The inputs of the form. Empty if the change has no form, and begins with its review.
-    pub(super) inputs: Markup,
+    pub(super) inputs: Html,
     /// Checks the inputs, and builds the review.
     pub(super) plan: BoxFuture<'a, Result<Plan<'a>, Failure>>,
 }
@@ -31,7 +31,7 @@ pub(super) struct Plan<'a> {
     /// A sentence about the data that will be lost, if any will.
     pub(super) loss: Option<String>,
     /// Further content of the review, such as a table of old and new values.
-    pub(super) preview: Markup,
+    pub(super) preview: Html,
     /// Name of a field that the confirmation sends back, so that the change applies to what the review has shown.
     pub(super) pinned_field: &'static str,
     /// Value of that field. If it is empty, the field is not sent.
@@ -44,7 +44,7 @@ pub(super) struct Plan<'a> {
 pub(super) fn change<'a>(
     title: impl Into<String>,
     back: impl Into<String>,
-    inputs: Markup,
+    inputs: Html,
     plan: impl Future<Output = Result<Plan<'a>, Failure>> + Send + 'a,
 ) -> Described<'a> {
     Ok(Change { title: title.into(), back: back.into(), inputs, plan: Box::pin(plan) })
@@ -56,7 +56,7 @@ impl<'a> Plan<'a> {
         Self {
             command,
             loss,
-            preview: Markup::default(),
+            preview: Html::default(),
             pinned_field: "id",
             pinned_value: String::new(),
             run: Box::pin(run),
@@ -69,7 +69,7 @@ impl<'a> Plan<'a> {
     }
 
     /// Adds `preview` to the review.
-    pub(super) fn showing(self, preview: Markup) -> Self {
+    pub(super) fn showing(self, preview: Html) -> Self {
         Self { preview, ..self }
     }
 }

@@ -3,7 +3,7 @@
 //! An empty input leaves its setting unchanged. A form therefore never undoes a change that somebody else has made
 //! since it was loaded.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_admin::escape::quoted;
 use quipu_admin::failure::Failure;
 use quipu_admin::keeps_less;
@@ -32,11 +32,11 @@ pub(super) struct Altered {
     /// A sentence that names the settings with which less is kept, if there are any.
     pub(super) loss: Option<String>,
     /// A table of the values before and after.
-    pub(super) preview: Markup,
+    pub(super) preview: Html,
 }
 
 /// Returns an input for each setting that can be set. `present` is the log's configuration, or `None` for a new log.
-pub(super) fn inputs(fields: &Fields, present: Option<&LogConfig>) -> Markup {
+pub(super) fn inputs(fields: &Fields, present: Option<&LogConfig>) -> Html {
     let offered =
         LOG_SETTINGS.iter().filter(|setting| setting.has_flag() && (present.is_none() || setting.is_alterable()));
     let (common, rare): (Vec<_>, Vec<_>) = offered.partition(|setting| COMMON.contains(&setting.name));

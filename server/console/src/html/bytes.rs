@@ -3,7 +3,7 @@
 //! Text may contain a few bytes that are not text, such as colour codes or letters in Latin-1. These are never
 //! interpreted or guessed. Each is shown as an *escape* in a box, which no text of a record can imitate.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_sdk::ByteCount;
 
 use crate::json;
@@ -20,7 +20,7 @@ const MAX_PARAMETER_BYTES: usize = 32;
 const ESCAPE: char = '\u{1b}';
 
 /// Shows the beginning of `bytes` in one line.
-pub(crate) fn line(bytes: Option<&[u8]>) -> Markup {
+pub(crate) fn line(bytes: Option<&[u8]>) -> Html {
     let Some(bytes) = bytes else { return html! { span.muted { "null" } } };
     html! {
         @if bytes.is_empty() { span.muted { "empty" } }
@@ -30,19 +30,19 @@ pub(crate) fn line(bytes: Option<&[u8]>) -> Markup {
 }
 
 /// Shows that a record has no value.
-pub(crate) fn tombstone() -> Markup {
+pub(crate) fn tombstone() -> Html {
     html! { span.chip.muted title="The value is null" { "tombstone" } }
 }
 
 /// Shows the first `max_bytes` of `bytes`: as foldable JSON or as text if they are that, and otherwise in hex. `as_hex`
 /// forces hex.
-pub(crate) fn block(bytes: Option<&[u8]>, max_bytes: usize, as_hex: bool) -> Markup {
+pub(crate) fn block(bytes: Option<&[u8]>, max_bytes: usize, as_hex: bool) -> Html {
     let Some(bytes) = bytes else { return line(None) };
     excerpt(beginning(bytes, max_bytes), bytes.len(), as_hex)
 }
 
 /// Like [`block`], for the [`beginning`] of a value that has `total_bytes`.
-pub(crate) fn excerpt(shown: &[u8], total_bytes: usize, as_hex: bool) -> Markup {
+pub(crate) fn excerpt(shown: &[u8], total_bytes: usize, as_hex: bool) -> Html {
     let printable = |byte: &u8| if byte.is_ascii_graphic() { char::from(*byte) } else { '.' };
     html! {
         @if shown.is_empty() { (line(Some(shown))) }
@@ -68,7 +68,7 @@ pub(crate) fn beginning(bytes: &[u8], max_bytes: usize) -> &[u8] {
 }
 
 /// Renders the JSON value `json`, labelled with `name`, as a tree. Its first two levels are unfolded.
-fn folded(name: &str, json: &str, depth: usize) -> Markup {
+fn folded(name: &str, json: &str, depth: usize) -> Html {
     let members = if depth < MAX_DEPTH { json::members(json).collect() } else { Vec::new() };
     let name = html! { @if !name.is_empty() { b { (text(name.as_bytes())) } ": " } };
     html! { @if members.is_empty() { div { (name) (text(json.as_bytes())) } } @else {
@@ -96,7 +96,7 @@ enum Piece<'a> {
     Escape(String),
 }
 
-fn text(bytes: &[u8]) -> Markup {
+fn text(bytes: &[u8]) -> Html {
     html! { @for piece in pieces(bytes) { @match piece {
         Piece::Plain(plain) => { (plain) }
         Piece::Escape(escape) => { span.escape { (escape) } }
@@ -167,7 +167,7 @@ mod tests {
 
     /// Returns the one-line view of `bytes`, with each escape in ‹ ›.
     fn shown(bytes: &[u8]) -> String {
-        let html = line(Some(bytes)).0.replace("<span class=\"escape\">", "‹").replace("</span>", "›");
+        let html = line(Some(bytes)).into_string().replace("<span class=\"escape\">", "‹").replace("</span>", "›");
         html.replace("<code>", "").replace("</code>", "")
     }
 
@@ -184,7 +184,7 @@ mod tests {
         assert_eq!(shown(b"\x1b[<b>m\x1b[2J"), r"‹\x1b›[&lt;b&gt;m‹\x1b›[2J");
         assert_eq!(shown("ad\u{200b}min\u{202e}\u{85}".as_bytes()), "ad‹U+200B›min‹U+202E›‹U+0085›");
         assert_eq!(shown(b"denied\rgranted\r\n"), "denied‹\\r›granted\r\n");
-        assert!(!block(Some("{\"\u{202e}\": \"\u{202e}\"}".as_bytes()), 99, false).0.contains('\u{202e}'));
+        assert!(!block(Some("{\"\u{202e}\": \"\u{202e}\"}".as_bytes()), 99, false).into_string().contains('\u{202e}'));
     }
 
     #[test]
@@ -203,6 +203,6 @@ mod tests {
     #[test]
     fn deep_json_is_folded_to_a_limit() {
         let json = "[".repeat(30_000) + &"]".repeat(30_000);
-        assert_eq!(block(Some(json.as_bytes()), 1 << 16, false).0.matches("<details").count(), MAX_DEPTH);
+        assert_eq!(block(Some(json.as_bytes()), 1 << 16, false).into_string().matches("<details").count(), MAX_DEPTH);
     }
 }

@@ -2,12 +2,12 @@
 
 use std::ops::Range;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::span;
 
 /// Draws a line chart. `points` are pairs of a time in milliseconds and a value, oldest first. `text` formats a value.
-pub(crate) fn chart(title: &str, points: &[(i64, u64)], text: fn(u64) -> String) -> Markup {
+pub(crate) fn chart(title: &str, points: &[(i64, u64)], text: fn(u64) -> String) -> Html {
     let (first_time, _) = points.first().copied().unwrap_or_default();
     let (last_time, last_value) = points.last().copied().unwrap_or_default();
     let span_ms = last_time.abs_diff(first_time);
@@ -33,7 +33,7 @@ pub(crate) fn chart(title: &str, points: &[(i64, u64)], text: fn(u64) -> String)
 
 /// Draws a log's `range` as a bar, with a mark at `offset`, and with the offsets in `filled` coloured. `kind` is the
 /// CSS class that selects the colour.
-pub(crate) fn bar(range: &Range<u64>, offset: u64, filled: Range<u64>, kind: &str) -> Markup {
+pub(crate) fn bar(range: &Range<u64>, offset: u64, filled: Range<u64>, kind: &str) -> Html {
     let [at, from, to] = [offset, filled.start, filled.end].map(|position| percent(position, range));
     html! { svg class={ "bar " (kind) } aria-hidden="true" {
         rect.track y="4" width="100%" height="8" rx="4" {}

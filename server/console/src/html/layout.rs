@@ -2,7 +2,7 @@
 
 use http::header::{CONTENT_TYPE, LOCATION};
 use http::{HeaderName, Response, StatusCode};
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 use quipu_admin::failure::Failure;
 use quipu_sdk::{Bytes, NodeId};
 
@@ -38,8 +38,8 @@ pub(crate) enum Reply {
 pub(crate) struct Page {
     title: String,
     /// Buttons and forms beside the title. A live update replaces only `body`, so it does not disturb typing here.
-    tools: Markup,
-    body: Markup,
+    tools: Html,
+    body: Html,
     /// Seconds between two live updates of `body`. `None` if the page is not updated.
     interval: Option<u64>,
 }
@@ -49,7 +49,7 @@ impl Page {
         Self { title: title.to_string(), ..Self::default() }
     }
 
-    pub(crate) fn tools(self, tools: Markup) -> Self {
+    pub(crate) fn tools(self, tools: Html) -> Self {
         Self { tools, ..self }
     }
 
@@ -58,7 +58,7 @@ impl Page {
         Self { interval: Some(seconds), ..self }
     }
 
-    pub(crate) fn body(self, body: Markup) -> Answer {
+    pub(crate) fn body(self, body: Html) -> Answer {
         Ok(Reply::Page(Self { body, ..self }))
     }
 }
@@ -111,7 +111,7 @@ impl Frame<'_> {
                 }
             }
         } };
-        response(status, "text/html; charset=utf-8", document.0)
+        response(status, "text/html; charset=utf-8", document.into_string())
     }
 
     /// Renders the page for `failure`. The browser retries it only if the cluster did not answer. A refused request is
@@ -161,7 +161,7 @@ impl Frame<'_> {
 }
 
 /// Renders an error message, or nothing for `None`.
-pub(crate) fn complaint(message: Option<&str>) -> Markup {
+pub(crate) fn complaint(message: Option<&str>) -> Html {
     html! { @if let Some(message) = message { p.notice.problem role="alert" { (message) } } }
 }
 

@@ -6,7 +6,7 @@ pub(crate) mod layout;
 
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_output::grouped;
 use quipu_sdk::{LogConfig, LogSetting, LogUnit, TimeSpan, Timestamp, units};
 
@@ -16,19 +16,25 @@ pub(crate) fn url(path: &str, query: &[(&str, &str)]) -> String {
     format!("{path}?{}", form_urlencoded::Serializer::new(String::new()).extend_pairs(query).finish())
 }
 
-pub(crate) fn log_link(name: &str) -> Markup {
+pub(crate) fn log_link(name: &str) -> Html {
     html! { a href=(url("/log", &[("log", name)])) { (name) } }
 }
 
-pub(crate) fn button(label: &str, path: &str, query: &[(&str, &str)]) -> Markup {
+pub(crate) fn button(label: &str, path: &str, query: &[(&str, &str)]) -> Html {
     html! { a.button href=(url(path, query)) { (label) } }
+}
+
+/// Returns true if nothing was rendered into `part`.
+pub(crate) fn is_empty(part: &Html) -> bool {
+    // maud shows its text only to the owner.
+    part.clone().into_string().is_empty()
 }
 
 /// Renders a table, or the text `empty` if there are no rows. A heading that starts with a space marks a column of
 /// numbers.
-pub(crate) fn table(headings: &[&str], empty: &str, rows: Markup) -> Markup {
+pub(crate) fn table(headings: &[&str], empty: &str, rows: Html) -> Html {
     html! {
-        @if rows.0.is_empty() { p.empty { (empty) } } @else {
+        @if is_empty(&rows) { p.empty { (empty) } } @else {
             .scroll { table {
                 thead { tr { @for heading in headings { th.number[heading.starts_with(' ')] { (heading) } } } }
                 tbody { (rows) }
@@ -38,20 +44,20 @@ pub(crate) fn table(headings: &[&str], empty: &str, rows: Markup) -> Markup {
 }
 
 /// Renders a table cell with a number, or with a dash for `None`.
-pub(crate) fn number(value: impl Into<Option<u64>>) -> Markup {
+pub(crate) fn number(value: impl Into<Option<u64>>) -> Html {
     html! { td.number { (value.into().map_or("–".to_owned(), grouped)) } }
 }
 
-pub(crate) fn input(label: &str, name: &str, value: &str, hint: &str) -> Markup {
+pub(crate) fn input(label: &str, name: &str, value: &str, hint: &str) -> Html {
     html! { label { span { (label) } input name=(name) value=(value) placeholder=(hint) spellcheck="false"; } }
 }
 
-pub(crate) fn hidden(name: &str, value: &str) -> Markup {
+pub(crate) fn hidden(name: &str, value: &str) -> Html {
     html! { input type="hidden" name=(name) value=(value); }
 }
 
 /// Renders the word for a state, marked as bad unless `is_well`.
-pub(crate) fn state(text: &str, is_well: bool) -> Markup {
+pub(crate) fn state(text: &str, is_well: bool) -> Html {
     html! { span.state.bad[!is_well] { (text) } }
 }
 
@@ -95,7 +101,7 @@ pub(crate) fn rate(per_second: Option<f64>) -> String {
 
 /// Renders the links to the previous and the next page of a list with `total` rows. The present page shows up to `size`
 /// rows after the first `skip`. `url` returns the link for another value of `skip`.
-pub(crate) fn pager(skip: u64, size: u64, total: u64, url: &dyn Fn(u64) -> String) -> Markup {
+pub(crate) fn pager(skip: u64, size: u64, total: u64, url: &dyn Fn(u64) -> String) -> Html {
     let end = skip.saturating_add(size).min(total);
     html! { @if total > size || skip > 0 { p.row {
         span.muted { (grouped(skip.saturating_add(1).min(end))) " to " (grouped(end)) " of " (grouped(total)) }

@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_admin::failure::Failure;
 use quipu_sdk::{Effect, LogName, LogSummary, Permission, ReadRecord, UserName};
 
@@ -41,7 +41,7 @@ pub(super) async fn users(visit: &Visit<'_>) -> Answer {
 }
 
 /// Renders the permissions of `user`, each with a link that revokes it. Denials come first.
-fn chips(user: &UserName, permissions: &[Permission]) -> Markup {
+fn chips(user: &UserName, permissions: &[Permission]) -> Html {
     let (denials, grants): (Vec<_>, Vec<_>) =
         permissions.iter().partition(|permission| permission.effect == Effect::Deny);
     html! {
@@ -61,7 +61,7 @@ fn chips(user: &UserName, permissions: &[Permission]) -> Markup {
     }
 }
 
-fn grant_or_deny(user: &UserName) -> Markup {
+fn grant_or_deny(user: &UserName) -> Html {
     let query = [("user", user.as_str())];
     html! { a href=(url("/change/grant", &query)) { "Grant" } " · " a href=(url("/change/deny", &query)) { "Deny" } }
 }
@@ -95,7 +95,7 @@ pub(super) async fn audit(visit: &Visit<'_>) -> Answer {
 }
 
 /// Renders one event of the audit log. Fields that are missing or null stay empty.
-fn audit_row(log: &LogSummary, record: &ReadRecord) -> Markup {
+fn audit_row(log: &LogSummary, record: &ReadRecord) -> Html {
     let event = record.value.as_deref().and_then(json::checked).unwrap_or_default();
     let field = |name| json::field(event, name).filter(|text| text != "null").unwrap_or_default();
     let result = field("result");

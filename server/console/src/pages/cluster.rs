@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_admin::doctor::{Finding, Severity, Survey, findings};
 use quipu_admin::failure::Failure;
 use quipu_admin::status::{node_phase_name, phase_name, state_name};
@@ -100,7 +100,7 @@ fn interval(survey: &Survey) -> u64 {
 }
 
 /// Renders the summary of the cluster's health: the most severe finding, or that all is well.
-fn verdict(Survey { status, .. }: &Survey, findings: &[Finding]) -> Markup {
+fn verdict(Survey { status, .. }: &Survey, findings: &[Finding]) -> Html {
     let nodes = counted(status.nodes.len() as u64, "node serves", "nodes serve");
     let serving = format!("{nodes} {}", counted(status.logs, "log", "logs"));
     if findings.first().is_some_and(|finding| finding.check == "unchecked") {
@@ -121,7 +121,7 @@ fn verdict(Survey { status, .. }: &Survey, findings: &[Finding]) -> Markup {
 }
 
 /// Renders the charts of the appends of all nodes together.
-fn charts(survey: &Survey) -> Markup {
+fn charts(survey: &Survey) -> Html {
     // One node may have finished a sample that another has not. The charts end at the last sample that all have, or
     // their sums would drop at the end.
     let last_complete_at =
@@ -142,7 +142,7 @@ fn charts(survey: &Survey) -> Markup {
 }
 
 /// Renders the row of one node.
-fn node(node: &NodeStatus, survey: &Survey) -> Markup {
+fn node(node: &NodeStatus, survey: &Survey) -> Html {
     let place = survey.placement.iter().find(|placement| placement.id == node.id);
     let is_down = node.state == NodeState::Down;
     html! { tr {
@@ -171,7 +171,7 @@ fn node(node: &NodeStatus, survey: &Survey) -> Markup {
 }
 
 /// Renders the table of work in progress: moves, repairs, nodes that catch up, and resync sessions.
-fn work(Survey { status, placement, .. }: &Survey, sessions: &[SessionDescription]) -> Markup {
+fn work(Survey { status, placement, .. }: &Survey, sessions: &[SessionDescription]) -> Html {
     let rows = html! {
         @for moving in &status.moves { tr {
             td { "move" }
@@ -194,6 +194,6 @@ fn work(Survey { status, placement, .. }: &Survey, sessions: &[SessionDescriptio
     table(&["Work", "Of", "Progress"], "Nothing is being moved, repaired or resynced.", rows)
 }
 
-fn progress(done: u64, total: u64) -> Markup {
+fn progress(done: u64, total: u64) -> Html {
     html! { progress value=(done) max=(total) {} " " (ByteCount(done)) " of " (ByteCount(total)) }
 }

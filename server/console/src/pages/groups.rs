@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_admin::failure::Failure;
 use quipu_output::grouped;
 use quipu_sdk::{Client, LogContent, LogQuery, LogSummary, Offset};
@@ -64,7 +64,7 @@ impl GroupName {
         [("group", &self.name), ("kind", if self.is_kafka { "kafka" } else { "reader" })]
     }
 
-    pub(super) fn link(&self) -> Markup {
+    pub(super) fn link(&self) -> Html {
         html! { a href=(url("/group", &self.query())) { (self.name) } }
     }
 
@@ -144,7 +144,7 @@ impl GroupName {
 
     /// Renders whether `lag` grows or shrinks, compared with this session's earlier requests. `part` identifies the
     /// logs that `lag` covers, so that each lag of the group has its own history.
-    fn trend(&self, visit: &Visit<'_>, part: &str, lag: Option<u64>) -> Markup {
+    fn trend(&self, visit: &Visit<'_>, part: &str, lag: Option<u64>) -> Html {
         let Some(lag) = lag else { return html! { "–" } };
         html! { @match visit.rate(&format!("{} {part} {}", self.is_kafka, self.name), lag) {
             _ if lag == 0 => (state("caught up", true)),
@@ -179,7 +179,7 @@ struct Listed {
 }
 
 impl Listed {
-    async fn row(&self, visit: &Visit<'_>) -> Markup {
+    async fn row(&self, visit: &Visit<'_>) -> Html {
         let Self { name, members, mut logs, mut lag } = self.clone();
         if lag.is_none()
             && let Ok(described) = name.describe(visit.client, 0, SUMMED_LOGS).await
@@ -304,7 +304,7 @@ impl Consumers {
     }
 
     /// Renders a note if some consumer groups may be missing.
-    pub(super) fn caveat(&self) -> Markup {
+    pub(super) fn caveat(&self) -> Html {
         html! { @if !self.is_complete { p.muted { "Some consumer groups may be missing here. See " a href="/groups" { "Groups" } "." } } }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_output::grouped;
 use quipu_sdk::{ByteCount, LogContent, LogDescription, LogRef, LogSummary, ReplicaRole};
 
@@ -52,9 +52,9 @@ pub(super) async fn log(visit: &Visit<'_>) -> Answer {
 }
 
 /// Renders one row for each replica, group, hold, cursor and checkpoint, with its position on a bar of the log.
-fn marks(log: &LogSummary, content: &LogContent, described: Option<&LogDescription>, consumers: &Consumers) -> Markup {
+fn marks(log: &LogSummary, content: &LogContent, described: Option<&LogDescription>, consumers: &Consumers) -> Html {
     let range = content.start.get()..content.end.get();
-    let row = |kind: &str, name: Markup, offset: Option<u64>, filled: Range<u64>, note: Markup| {
+    let row = |kind: &str, name: Html, offset: Option<u64>, filled: Range<u64>, note: Html| {
         html! { tr {
             td { (kind) } td.wrap { (name) }
             td.wide { @if let Some(offset) = offset { (bar(&range, offset, filled, kind)) } }

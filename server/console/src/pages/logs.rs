@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_admin::failure::Failure;
 use quipu_output::grouped;
 use quipu_sdk::{ByteCount, InspectedLogs, LogConfig, LogContent, LogPattern, LogQuery, LogSelection, LogSummary};
@@ -81,7 +81,7 @@ pub(super) async fn topics(visit: &Visit<'_>) -> Answer {
 }
 
 /// Renders one page of the logs that match `pattern`.
-async fn list(visit: &Visit<'_>, pattern: Option<LogPattern>, selection: LogSelection) -> Result<Markup, Failure> {
+async fn list(visit: &Visit<'_>, pattern: Option<LogPattern>, selection: LogSelection) -> Result<Html, Failure> {
     let skip = visit.fields.optional("skip")?.unwrap_or(0);
     let page = visit.client.inspect_logs(query(pattern, selection, skip, LOGS_OF_A_PAGE));
     let (page, consumers) = tokio::join!(page, Consumers::ask(visit));
@@ -130,7 +130,7 @@ pub(super) fn figures(
     logs: &[(LogSummary, Option<LogContent>)],
     consumers: &Consumers,
     describe: Option<fn(&LogConfig) -> String>,
-) -> Markup {
+) -> Html {
     let cells = if describe.is_some() { 5 } else { 4 };
     let known: Vec<_> = logs.iter().filter_map(|(log, content)| Some((log, content.as_ref()?))).collect();
     let Some((first, _)) = known.first() else { return html! { td.muted colspan=(cells) { "unknown" } } };
@@ -154,7 +154,7 @@ pub(super) fn figures(
     }
 }
 
-pub(super) fn activity(content: Option<&LogContent>) -> Markup {
+pub(super) fn activity(content: Option<&LogContent>) -> Html {
     match content {
         None => state("no answer", false),
         Some(content) if content.is_awake => state("awake", true),

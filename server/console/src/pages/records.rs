@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 
 use http::StatusCode;
 use http::header::CONTENT_DISPOSITION;
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_admin::failure::Failure;
 use quipu_output::grouped;
 use quipu_sdk::{ByteCount, Bytes, Consistency, LogContent, LogRef, LogSummary, ReadFrom, ReadRecord, Timestamp};
@@ -124,7 +124,7 @@ pub(super) async fn records(visit: &Visit<'_>) -> Answer {
 }
 
 /// Renders the table of records. `origin` is the heading of a first column, which says where each record is from.
-pub(super) fn records_table(origin: Option<&str>, rows: Markup) -> Markup {
+pub(super) fn records_table(origin: Option<&str>, rows: Html) -> Html {
     html! { .scroll { table.records {
         thead { tr {
             @if let Some(heading) = origin { th.number { (heading) } }
@@ -218,7 +218,7 @@ async fn offset_of(visit: &Visit<'_>, log: &LogSummary, content: &LogContent, fr
 }
 
 /// Renders the inputs and the buttons of a search form. `further` inputs come after the common ones.
-pub(super) fn conditions(fields: &Fields, further: &Markup) -> Markup {
+pub(super) fn conditions(fields: &Fields, further: &Html) -> Html {
     html! {
         (input("From", "from", fields.text("from"), "start, end, 1042, -5m"))
         (input("Key is", "key", fields.text("key"), ""))
@@ -258,7 +258,7 @@ impl Excerpt {
     }
 
     /// Renders the row of a record of `log`. In the table of a topic, it begins with the number of the `partition`.
-    pub(super) fn row(&self, log: &LogSummary, partition: Option<u32>) -> Markup {
+    pub(super) fn row(&self, log: &LogSummary, partition: Option<u32>) -> Html {
         html! { tr {
             @if let Some(number) = partition { td.number.partition { (number) } }
             td.number { a href=(record_url(log, self.offset)) { (grouped(self.offset)) } }

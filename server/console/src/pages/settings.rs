@@ -1,16 +1,16 @@
 //! All settings of a log or a topic, with their values and sources.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_sdk::{KafkaTopicSetting, LOG_SETTINGS, LogConfig, LogSetting, SettingSource, TopicDefault, TopicSummary};
 
 use crate::html::{setting_value, table};
 
-pub(super) fn of_log(config: &LogConfig) -> Markup {
+pub(super) fn of_log(config: &LogConfig) -> Html {
     html! { h2 { "Settings" } (in_effect(config, &[])) }
 }
 
 /// Renders the settings that the partitions obey, and then those of Kafka that have no counterpart among them.
-pub(super) fn of_topic(topic: &TopicSummary, defaults: &[TopicDefault]) -> Markup {
+pub(super) fn of_topic(topic: &TopicSummary, defaults: &[TopicDefault]) -> Html {
     let of_kafka = topic.kafka_settings(defaults);
     let mut others: Vec<_> = of_kafka.iter().filter(|setting| setting.counterpart.is_none()).collect();
     others.sort_by_key(|setting| setting.source == SettingSource::BuiltIn);
@@ -28,7 +28,7 @@ pub(super) fn of_topic(topic: &TopicSummary, defaults: &[TopicDefault]) -> Marku
 }
 
 /// Renders each setting of a log. One with a counterpart in `of_kafka` also shows that, and has its source.
-fn in_effect(config: &LogConfig, of_kafka: &[KafkaTopicSetting]) -> Markup {
+fn in_effect(config: &LogConfig, of_kafka: &[KafkaTopicSetting]) -> Html {
     // A topic accepts transactions whatever this setting says, so its value would mislead.
     let is_shown =
         |setting: &&LogSetting| setting.has_flag() && (setting.name != "transactions" || of_kafka.is_empty());
@@ -45,7 +45,7 @@ fn in_effect(config: &LogConfig, of_kafka: &[KafkaTopicSetting]) -> Markup {
     table(&["Setting", "Value", "Source", "Meaning"], "", rows)
 }
 
-fn value_and_source(value: &str, source: SettingSource) -> Markup {
+fn value_and_source(value: &str, source: SettingSource) -> Html {
     html! { @match source {
         SettingSource::Topic => { td.wrap { strong { (value) } } td { "set" } }
         SettingSource::Cluster => { td.wrap { strong { (value) } } td { "cluster's default" } }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_admin::failure::Failure;
 use quipu_output::{counted, grouped};
 use quipu_sdk::{LogName, LogPattern, LogSelection, NodeId, PartitionDescription, TopicDescription, TopicName};
@@ -91,7 +91,7 @@ fn number_of(log: &LogName) -> u32 {
 }
 
 /// Renders the figures of all partitions, including those on other pages.
-fn facts(TopicDescription { topic, partitions, .. }: &TopicDescription) -> Markup {
+fn facts(TopicDescription { topic, partitions, .. }: &TopicDescription) -> Html {
     let ranges: Vec<_> = partitions.iter().filter_map(|partition| partition.range).collect();
     let offsets = ranges.iter().map(|range| range.count()).fold(0, u64::saturating_add);
     let leaderless = partitions.iter().filter(|partition| partition.leader.is_none()).count() as u64;
@@ -122,14 +122,14 @@ fn lacks_replica(partition: &PartitionDescription) -> bool {
     partition.replicas.iter().any(|node| !partition.available.contains(node))
 }
 
-fn leader(partition: &PartitionDescription) -> Markup {
+fn leader(partition: &PartitionDescription) -> Html {
     match partition.leader {
         Some(node) => html! { "node " (node) },
         None => state("none", false),
     }
 }
 
-fn replicas(partition: &PartitionDescription) -> Markup {
+fn replicas(partition: &PartitionDescription) -> Html {
     html! { @for node in &partition.replicas {
         @if partition.available.contains(node) { span.chip { (node) } }
         @else { span.chip { (state(&format!("{node} unavailable"), false)) } }

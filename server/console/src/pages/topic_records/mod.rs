@@ -19,7 +19,7 @@ mod shown;
 mod step;
 mod tail;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_sdk::TopicName;
 
 use super::records::{conditions, records_table};
@@ -48,7 +48,7 @@ pub(super) async fn topic_records(visit: &Visit<'_>) -> Answer {
     })
 }
 
-fn form(fields: &Fields) -> Markup {
+fn form(fields: &Fields) -> Html {
     html! { form.row role="search" {
         (hidden("topic", fields.text("topic")))
         (conditions(fields, &input("Partitions", "partitions", fields.text("partitions"), "all, or 0-3,7")))

@@ -1,6 +1,6 @@
 //! The parts of the page that a step yields, and its notes on partitions that are left out.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_admin::failure::Failure;
 use quipu_output::{counted, grouped};
 
@@ -13,9 +13,9 @@ const NAMED_PARTITIONS: usize = 10;
 /// The result of one step of a list or a tail.
 pub(super) struct Shown {
     /// A sentence on the progress. Each step replaces it.
-    pub(super) status: Markup,
+    pub(super) status: Html,
     /// Rows of the table. Each step adds to them, so a note that has to stay on the page is a row.
-    pub(super) rows: Markup,
+    pub(super) rows: Html,
     /// Fields of the link to the next step; `None` after the last one.
     pub(super) next: Option<Fields>,
     /// Time for which the browser waits before the next step.
@@ -23,7 +23,7 @@ pub(super) struct Shown {
 }
 
 /// Renders `text` as a row across the table.
-pub(super) fn note(text: &str) -> Markup {
+pub(super) fn note(text: &str) -> Html {
     html! { tr { td.note colspan="6" { (text) } } }
 }
 

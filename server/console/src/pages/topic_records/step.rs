@@ -6,7 +6,7 @@ use std::ops::{ControlFlow, Range};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use maud::Markup;
+use maud::Html;
 use quipu_admin::failure::Failure;
 use quipu_sdk::{Consistency, LogRef, ReadRecord, Timestamp};
 
@@ -35,7 +35,7 @@ const SEEK_TIMEOUT: Duration = Duration::from_secs(4);
 #[derive(Default)]
 pub(super) struct Step {
     /// The rows, in the direction of reading.
-    pub(super) rows: Vec<Markup>,
+    pub(super) rows: Vec<Html>,
     /// The partitions that could not be read, each with the reason.
     pub(super) failed: Vec<(u32, Failure)>,
     /// Numbers of the partitions for which there was no time left.
