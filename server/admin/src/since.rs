@@ -1,7 +1,7 @@
 //! Points in time, as given on the command line or in the console.
 
 use std::str::FromStr;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use quipu_sdk::Timestamp;
 use quipu_sdk::units::{self, UnitError};
@@ -37,22 +37,10 @@ pub enum InvalidSince {
     /// The text is a number with too many digits.
     #[error("expected at most {} ms since 1970", i64::MAX)]
     Milliseconds,
-    /// The offset from UTC is invalid.
-    #[error("{}", EXPECTED_TIME)]
-    Offset,
-    /// The date or the time of day is invalid.
-    #[error("{expected}: {0}", expected = EXPECTED_TIME)]
-    Time(humantime::TimestampError),
-    /// The time is before 1970.
-    #[error("expected a time from 1970 on")]
-    TooEarly,
-    /// The milliseconds since 1970 do not fit into a timestamp.
-    #[error("the time is too far in the future")]
-    TooLate,
+    /// The date, the time of day or the offset from UTC is invalid, or the date is before 1970.
+    #[error("expected a time such as 2026-11-25T12:00:00+01:00, a date from 1970 on, -5m, or milliseconds since 1970")]
+    Time,
 }
-
-const EXPECTED_TIME: &str =
-    "expected a time such as 2026-11-25T12:00:00+01:00, a date, -5m, or milliseconds since 1970";
 
 impl FromStr for Since {
     type Err = InvalidSince;
@@ -66,12 +54,11 @@ impl FromStr for Since {
             let milliseconds = text.parse().map_err(|_| InvalidSince::Milliseconds)?;
             return Ok(Self::At(Timestamp::new(milliseconds)));
         }
-        let (local, offset) = split_offset(text).ok_or(InvalidSince::Offset)?;
+        let (local, offset) = split_offset(text).ok_or(InvalidSince::Time)?;
         // A date stands for its midnight.
         let local = if local.len() == "2026-11-25".len() { format!("{local}T00:00:00") } else { local.to_owned() };
-        let time = humantime::parse_rfc3339_weak(&local).map_err(InvalidSince::Time)?;
-        let since = time.duration_since(SystemTime::UNIX_EPOCH).map_err(|_| InvalidSince::TooEarly)?;
-        let milliseconds = i64::try_from(since.as_millis()).map_err(|_| InvalidSince::TooLate)?;
+        let since_1970 = units::parse_utc(&local).ok_or(InvalidSince::Time)?;
+        let milliseconds = i64::try_from(since_1970.as_millis()).map_err(|_| InvalidSince::Time)?;
         // Only the offset from UTC can lead to a time before 1970.
         Ok(Self::At(Timestamp::new(milliseconds - offset)))
     }

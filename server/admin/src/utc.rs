@@ -1,8 +1,9 @@
 //! Points in time, as text in UTC.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use quipu_sdk::Timestamp;
+use quipu_sdk::units::{Precision, utc_text};
 
 /// Formats a time as in RFC 3339. Returns `None` before 1970, and after the year 9999, with which that format ends.
 pub fn utc(time: Timestamp) -> Option<String> {
@@ -11,8 +12,7 @@ pub fn utc(time: Timestamp) -> Option<String> {
     if ms >= END_OF_9999_MS {
         return None;
     }
-    let time = SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(ms))?;
-    Some(humantime::format_rfc3339_seconds(time).to_string())
+    Some(utc_text(Duration::from_millis(ms), Precision::Seconds))
 }
 
 /// Describes the end of something that lasts until `time`.

@@ -9,9 +9,10 @@
 //! of backups; the time is only for people. A backup gets a new, higher id when it finishes, if a run that began later
 //! has already completed a backup with older records.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use quipu_protocol::Timestamp;
+use quipu_protocol::units::{Precision, utc_text};
 
 /// Directory of the manifests, and of the markers and the progress of runs.
 pub(crate) const MANIFESTS: &str = "backups";
@@ -22,8 +23,8 @@ pub(crate) const DAMAGED: &str = "damaged";
 
 /// Returns the id for a new run.
 pub(crate) fn new_id(number: u64, now: Timestamp, random: u64) -> String {
-    let time = SystemTime::UNIX_EPOCH + Duration::from_millis(now.get().clamp(0, 1 << 47).unsigned_abs());
-    let time = humantime::format_rfc3339_millis(time).to_string().replace(['-', ':', '.'], "");
+    let since_1970 = Duration::from_millis(now.get().max(0).unsigned_abs());
+    let time = utc_text(since_1970, Precision::Milliseconds).replace(['-', ':', '.'], "");
     format!("{number:06}-{time}-{:08x}", random >> 32)
 }
 

@@ -59,7 +59,7 @@ pub(crate) async fn run(arguments: &PolicyArguments, client: &Client) -> Result<
             "busy_copy_rate_per_core": policy.busy_copy_rate_per_core.unwrap_or(0),
         }))?);
     }
-    let delay = |ms| (ms > 0).then(|| humantime::format_duration(Duration::from_millis(ms)).to_string());
+    let delay = |ms| (ms > 0).then(|| units::duration_text(Duration::from_millis(ms)));
     let rate = |bytes| (bytes > 0).then(|| format!("{}/s", ByteCount(bytes)));
     let mut table = Table::new(["rule", "value"]);
     for (rule, value) in [

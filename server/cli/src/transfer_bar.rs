@@ -26,7 +26,7 @@ pub(crate) fn of_session() -> ProgressBar {
 pub(crate) fn show(bar: &ProgressBar, progress: &ResyncProgress) {
     let ResyncProgress { phase, done_bytes, total_bytes, bytes_per_second, remaining_time, .. } = *progress;
     let speed = bytes_per_second.map(|speed| format!(", {}/s", ByteCount(speed))).unwrap_or_default();
-    let left = humantime::format_duration(Duration::from_secs(remaining_time.as_secs().saturating_add(1)));
+    let left = quipu_sdk::units::duration_text(Duration::from_secs(remaining_time.as_secs().saturating_add(1)));
     bar.set_prefix(phase_name(phase));
     bar.set_message(format!("of {}{speed}, {left} left", ByteCount(total_bytes)));
     bar.update(|state| {

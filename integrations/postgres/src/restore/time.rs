@@ -1,15 +1,18 @@
 //! The time of a recovery target.
 
 use std::str::FromStr;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use quipu_sdk::Timestamp;
+use quipu_sdk::units::{Precision, parse_utc, utc_text};
 
 use crate::wire::postgres_time;
 
 /// A time from 1970 to 9999. Parsed from RFC 3339.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct TargetTime(SystemTime);
+pub struct TargetTime {
+    since_1970: Duration,
+}
 
 /// Text that is not a time.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -19,36 +22,36 @@ pub struct InvalidTime(String);
 impl TargetTime {
     /// Converts a timestamp; `None` if it is out of range.
     pub fn of(timestamp: Timestamp) -> Option<Self> {
-        Self::checked(UNIX_EPOCH.checked_add(Duration::from_millis(timestamp.get().try_into().ok()?))?)
+        Self::checked(Duration::from_millis(timestamp.get().try_into().ok()?))
     }
 
     /// Converts a [time of PostgreSQL](crate::wire::postgres_time); `None` if it is out of range.
     pub(super) fn of_postgres(micros: i64) -> Option<Self> {
         let micros = micros.checked_sub(postgres_time(Timestamp::new(0)))?;
-        Self::checked(UNIX_EPOCH.checked_add(Duration::from_micros(micros.try_into().ok()?))?)
+        Self::checked(Duration::from_micros(micros.try_into().ok()?))
     }
 
     /// Returns the time in whole milliseconds.
     pub(super) fn timestamp(self) -> Timestamp {
-        let millis = self.0.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+        let millis = self.since_1970.as_millis();
         Timestamp::new(millis.try_into().unwrap_or(i64::MAX))
     }
 
     /// Returns RFC 3339 in UTC, with microseconds.
     pub fn rfc3339(self) -> String {
-        humantime::format_rfc3339_micros(self.0).to_string()
+        utc_text(self.since_1970, Precision::Microseconds)
     }
 
-    fn checked(time: SystemTime) -> Option<Self> {
+    fn checked(since_1970: Duration) -> Option<Self> {
         const YEAR_10000_SECONDS: u64 = 253_402_300_800;
-        (time.duration_since(UNIX_EPOCH).ok()?.as_secs() < YEAR_10000_SECONDS).then_some(Self(time))
+        (since_1970.as_secs() < YEAR_10000_SECONDS).then_some(Self { since_1970 })
     }
 
     fn parse(text: &str) -> Option<Self> {
         // The date and the time of day take 19 characters. The search for the zone skips them, since the date has `-`
         // too.
         let (local, zone) = text.split_at_checked(19 + text.get(19..)?.find(['Z', '+', '-'])?)?;
-        let local = humantime::parse_rfc3339_weak(local).ok()?;
+        let local = parse_utc(local)?;
         if zone == "Z" {
             return Self::checked(local);
         }

@@ -101,7 +101,7 @@ impl TokenArguments {
         writeln!(std::io::stdout(), "{}", JoinToken { secret, authorities }.expose())?;
         report(&format!(
             "next: within {}, pass the token to `quipu certs join --out DIR --bootstrap {}` on node {}",
-            humantime::format_duration(self.valid),
+            quipu_sdk::units::duration_text(self.valid),
             connection.addresses().map_err(connect_failure)?.join(","),
             self.node
         ));

@@ -239,7 +239,9 @@ fn describe(plan: &ResyncPlan) -> String {
     let from = plan.records.start();
     let time = match plan.estimated_time().as_secs() {
         0 => String::new(),
-        seconds => format!("; about {} on a busy cluster", humantime::format_duration(Duration::from_secs(seconds))),
+        seconds => {
+            format!("; about {} on a busy cluster", quipu_sdk::units::duration_text(Duration::from_secs(seconds)))
+        }
     };
     format!("plan: {checkpoint}{records} from offset {from}, {}{time}", ByteCount(plan.record_bytes))
 }

@@ -2,10 +2,11 @@
 
 use std::borrow::Cow;
 use std::net::SocketAddr;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use bytes::Bytes;
 use quipu_protocol::access::KeyId;
+use quipu_protocol::units::{Precision, utc_text};
 use quipu_protocol::{NodeId, Timestamp, UserName};
 use serde::Serialize;
 
@@ -70,10 +71,9 @@ impl Event<'_> {
 
 /// Returns a record as one line of JSON.
 pub(super) fn encode(node: NodeId, now: Timestamp, event: Option<&Event<'_>>, result: Outcome, message: &str) -> Bytes {
-    // The formatter takes times up to the year 9999.
-    let ms = now.get().clamp(0, 253_402_300_799_000).unsigned_abs();
+    let since_1970 = Duration::from_millis(now.get().max(0).unsigned_abs());
     let record = Record {
-        time: humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(ms)).to_string(),
+        time: utc_text(since_1970, Precision::Milliseconds),
         node: node.get(),
         user: event.and_then(|event| match event.principal? {
             Principal::Plaintext => None,

@@ -1,7 +1,5 @@
 //! The audit log: its records, its protection, and its limit.
 
-use std::time::UNIX_EPOCH;
-
 use futures_util::future::join_all;
 use quipu_protocol::access::Action;
 use quipu_protocol::v1::cursors_client::CursorsClient;
@@ -70,7 +68,7 @@ async fn audit_log_records_administrative_calls_denials_and_failed_logins() {
         });
         assert_eq!(found, expected);
         assert!(text.starts_with(message), "{found}");
-        let since_1970 = humantime::parse_rfc3339(time).expect("RFC 3339").duration_since(UNIX_EPOCH).expect("a date");
+        let since_1970 = time.strip_suffix('Z').and_then(quipu_protocol::units::parse_utc).expect("RFC 3339");
         assert!(i64::try_from(since_1970.as_millis()).is_ok_and(|ms| ms >= began), "{found}");
     }
     let all = Value::from(within(records(&cluster)).await.expect("the log exists")).to_string();

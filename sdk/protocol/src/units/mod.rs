@@ -1,12 +1,16 @@
-//! Sizes and durations as people write them: `10GB`, `1.5GiB`, `7d`, `1h30m`.
+//! Sizes, durations and times as people write them: `10GB`, `1.5GiB`, `7d`, `1h30m`, `2026-11-25T12:00:00Z`.
 //!
 //! Flags, files, environment variables and the console's forms all use these parsers. A number may have a fraction,
 //! underscores between its digits, and a space before its unit. The case of a unit does not matter.
 //!
 //! A text with two common meanings is refused: `10G` may be 10GB or 10GiB, and `5M` may be minutes or months.
 
+mod utc;
+
 use std::ops::RangeInclusive;
 use std::time::Duration;
+
+pub use utc::{Precision, parse_utc, utc_text};
 
 /// A unit, with its value in bytes or in nanoseconds.
 struct Unit {
@@ -151,6 +155,21 @@ pub fn milliseconds_text(milliseconds: u64) -> String {
     exact_text(u128::from(milliseconds) * MILLISECOND, &TIME_UNITS[..up_to_days])
 }
 
+/// Formats a duration in parts from days to milliseconds, such as `1h 30m 5s`. Less than a millisecond is left out.
+/// [`parse_duration`] reads it back.
+pub fn duration_text(duration: Duration) -> String {
+    let units = TIME_UNITS.iter().filter(|unit| (MILLISECOND..=DAY).contains(&unit.value));
+    let mut rest = duration.as_nanos();
+    let mut parts = Vec::new();
+    for unit in units.rev() {
+        if rest >= unit.value {
+            parts.push(format!("{}{}", rest / unit.value, unit.names[0]));
+            rest %= unit.value;
+        }
+    }
+    if parts.is_empty() { "0s".to_owned() } else { parts.join(" ") }
+}
+
 fn exact_text(value: u128, units: &[Unit]) -> String {
     match units.iter().rfind(|unit| value >= unit.value && value.is_multiple_of(unit.value)) {
         Some(unit) => format!("{}{}", value / unit.value, unit.names[0]),
@@ -244,6 +263,13 @@ impl Number {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn duration_is_shown_in_parts_that_are_read_back() {
+        for text in ["0s", "250ms", "1h 5s", "400d 23h 59m 59s 999ms"] {
+            assert_eq!(parse_duration(text).map(duration_text).as_deref(), Ok(text));
+        }
+    }
 
     #[test]
     fn sizes_are_read_as_people_write_them() {
