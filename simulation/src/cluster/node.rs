@@ -65,6 +65,8 @@ struct NodeState {
     process: Process,
     /// The levels of the build that its last process has run.
     build: SupportedLevels,
+    /// True if its last process has begun an orderly shutdown.
+    is_shutting_down: bool,
     server: Weak<Server>,
     /// Metrics that count the tasks of the process.
     tasks: Option<tokio::runtime::RuntimeMetrics>,
@@ -110,6 +112,7 @@ impl Node {
                 boots: 0,
                 process: Process::Up { serves: false },
                 build: SupportedLevels::RELEASED,
+                is_shutting_down: false,
                 server: Weak::new(),
                 tasks: None,
                 most_tasks: 0,
@@ -133,6 +136,11 @@ impl Node {
     /// Returns true if it takes part in its cluster.
     pub(crate) fn serves(&self) -> bool {
         self.state.lock().process == Process::Up { serves: true }
+    }
+
+    /// Returns true if its last process has begun an orderly shutdown.
+    pub(crate) fn is_shutting_down(&self) -> bool {
+        self.state.lock().is_shutting_down
     }
 
     /// Returns true if its last process has run the build of the next release.
@@ -256,6 +264,7 @@ impl Node {
             let mut state = self.state.lock();
             state.boots += 1;
             state.build = *self.host.levels.lock();
+            state.is_shutting_down = false;
             state.process = Process::Up { serves: false };
             state.tasks = Some(tokio::runtime::Handle::current().metrics());
             (Arc::clone(&state.disk), Arc::clone(&state.kv))
@@ -301,6 +310,7 @@ impl Node {
             biased;
             failure = server.failed() => self.ended(Stop::Failed, failure.reason),
             () = self.shut_down.notified() => {
+                self.state.lock().is_shutting_down = true;
                 server.shutdown().await;
                 self.ended(Stop::ShutDown, "asked to".to_owned());
             }

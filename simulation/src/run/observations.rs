@@ -60,8 +60,10 @@ impl Run<'_> {
                     vote.filter(|vote| vote.committed).map(|vote| vote.term)
                 },
             };
-            let stopped =
-                observed.failed.iter().find(|failed| !failed.damaged && !self.may_stop.contains(&node.number));
+            let stopped = observed.failed.iter().find(|failed| {
+                let is_by_a_fault = failed.damaged || self.may_stop.contains(&node.number);
+                !is_by_a_fault && !self.is_too_old_in_shutdown(node, &failed.reason)
+            });
             if let Some(stopped) = stopped {
                 let details = format!("node {}: {stopped:?}", node.number);
                 let violation = Violation::new("nothing-stops-without-a-cause", details);

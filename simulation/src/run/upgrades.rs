@@ -85,7 +85,7 @@ impl Run<'_> {
     /// before a finalization.
     pub(super) fn upgrade_if_too_old(&mut self, number: u64, why: &str) -> bool {
         let node = &self.cluster.nodes[&number];
-        if node.ran_next_release() || !TOO_OLD.iter().any(|part| why.contains(part)) {
+        if !is_too_old(node, why) {
             return false;
         }
         if self.is_way_back_open() {
@@ -94,6 +94,12 @@ impl Run<'_> {
         self.recorder.mark(self.now(), "former-release-refused");
         *node.host.levels.lock() = WITH_TEST_LEVEL;
         true
+    }
+
+    /// Returns true if a replica of `node` was right to stop for the reason `why`, because the build is too old. A node
+    /// ends at once for that reason, unless it is shutting down anyway.
+    pub(super) fn is_too_old_in_shutdown(&self, node: &Node, why: &str) -> bool {
+        node.is_shutting_down() && is_too_old(node, why) && !self.is_way_back_open()
     }
 
     /// Upgrades the nodes that are left: always if they may have become too old, and otherwise in half of the runs.
@@ -145,4 +151,9 @@ impl Run<'_> {
         let mut states = self.cluster.nodes.values().map(|node| node.operator.unknown_field());
         states.find(|state| *state != UnknownField::Unwritten).unwrap_or_default()
     }
+}
+
+/// Returns true if `node` runs the former release, and `why` says that it has met something newer.
+fn is_too_old(node: &Node, why: &str) -> bool {
+    !node.ran_next_release() && TOO_OLD.iter().any(|part| why.contains(part))
 }
