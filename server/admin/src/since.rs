@@ -1,10 +1,14 @@
 //! Points in time, as given on the command line or in the console.
 
+use std::ops::Range;
 use std::str::FromStr;
 use std::time::Duration;
 
 use quipu_sdk::Timestamp;
 use quipu_sdk::units::{self, UnitError};
+
+/// The numbers besides 0 that count as milliseconds since 1970: those of the years from 1973 to 2286.
+const PLAUSIBLE_MILLISECONDS: Range<i64> = 100_000_000_000..10_000_000_000_000;
 
 /// A time, or a duration before now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,8 +38,11 @@ pub enum InvalidSince {
     /// The text begins with a minus, but no duration follows.
     #[error("after the minus: {0}")]
     Duration(UnitError),
-    /// The text is a number with too many digits.
-    #[error("expected at most {} ms since 1970", i64::MAX)]
+    /// The text is a number that is more likely a date without dashes, or seconds since 1970.
+    #[error(
+        "a number counts milliseconds since 1970, and needs 12 or 13 digits. Write a date with dashes, as in 2026-11-25, \
+         and add 000 to seconds"
+    )]
     Milliseconds,
     /// The date, the time of day or the offset from UTC is invalid, or the date is before 1970.
     #[error("expected a time such as 2026-11-25T12:00:00+01:00, a date from 1970 on, -5m, or milliseconds since 1970")]
@@ -52,40 +59,17 @@ impl FromStr for Since {
         }
         if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
             let milliseconds = text.parse().map_err(|_| InvalidSince::Milliseconds)?;
+            if milliseconds != 0 && !PLAUSIBLE_MILLISECONDS.contains(&milliseconds) {
+                return Err(InvalidSince::Milliseconds);
+            }
             return Ok(Self::At(Timestamp::new(milliseconds)));
         }
-        let (local, offset) = split_offset(text).ok_or(InvalidSince::Time)?;
         // A date stands for its midnight.
-        let local = if local.len() == "2026-11-25".len() { format!("{local}T00:00:00") } else { local.to_owned() };
-        let since_1970 = units::parse_utc(&local).ok_or(InvalidSince::Time)?;
-        let milliseconds = i64::try_from(since_1970.as_millis()).map_err(|_| InvalidSince::Time)?;
-        // Only the offset from UTC can lead to a time before 1970.
-        Ok(Self::At(Timestamp::new(milliseconds - offset)))
+        let time = if text.len() == "2026-11-25".len() { format!("{text}T00:00:00") } else { text.to_owned() };
+        let time = units::parse_time(&time).ok_or(InvalidSince::Time)?;
+        let milliseconds = i64::try_from(time.since_1970.as_millis()).map_err(|_| InvalidSince::Time)?;
+        Ok(Self::At(Timestamp::new(milliseconds)))
     }
-}
-
-/// Splits `text` into the local time and its offset from UTC, in milliseconds. The offset is written as `Z`, `+01:00`,
-/// `+0100` or `+01`, and is 0 if it is absent. Returns `None` if the offset is invalid.
-fn split_offset(text: &str) -> Option<(&str, i64)> {
-    let Some(time_index) = text.find(['T', ' ']) else { return Some((text, 0)) };
-    if let Some(utc) = text.strip_suffix(['Z', 'z']) {
-        return Some((utc, 0));
-    }
-    // The search for the sign starts behind the date, which contains dashes itself.
-    let Some(sign_in_time) = text[time_index..].find(['+', '-']) else { return Some((text, 0)) };
-    let sign_index = time_index + sign_in_time;
-    let digits = text[sign_index + 1..].replacen(':', "", 1);
-    if !matches!(digits.len(), 2 | 4) || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
-        return None;
-    }
-    let (hours, minutes) = digits.split_at(2);
-    let hours: i64 = hours.parse().ok()?;
-    let minutes: i64 = if minutes.is_empty() { 0 } else { minutes.parse().ok()? };
-    if hours > 23 || minutes > 59 {
-        return None;
-    }
-    let offset = (hours * 60 + minutes) * 60_000;
-    Some((&text[..sign_index], if text[sign_index..].starts_with('-') { -offset } else { offset }))
 }
 
 #[cfg(test)]
@@ -112,7 +96,6 @@ mod tests {
         assert_eq!(since("2025-11-25T11:00:00.250-01:00"), Ok(1_764_072_000_250));
         assert_eq!(since("2025-11-25"), Ok(1_764_072_000_000 - 12 * 3_600_000));
         assert_eq!((since("1970-01-01"), since("0")), (Ok(0), Ok(0)));
-        assert_eq!(since("1970-01-01T00:00:00+01:00"), Ok(-3_600_000));
         assert_eq!(since("-5m"), Ok(1_764_072_000_000 - 300_000));
         assert_eq!(since("-1h30m"), Ok(1_764_072_000_000 - 5_400_000));
         assert_eq!(since("-500000000y"), Ok(1_764_072_000_000 - i64::MAX), "further back than there are times");
@@ -131,13 +114,10 @@ mod tests {
             "2025-13-01T00:00:00Z",
             "2025-13-01",
             "2025-11",
-            "2025-11-25T12:00:00+",
-            "2025-11-25T12:00:00+1",
-            "2025-11-25T12:00:00+24:00",
-            "2025-11-25T12:00:00+01:60",
-            "2025-11-25T12:00:00+01:00:00",
             "2025-11-25T12:00:00 CET",
-            "2025-11-25T12:00:00+ü1",
+            "20251125",
+            "20251125120000",
+            "1764072000",
             "2025-11-25+01:00",
             "9223372036854775808",
         ] {

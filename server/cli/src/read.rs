@@ -45,7 +45,8 @@ pub(crate) struct ReadArguments {
     #[arg(long, value_name = "OFFSET|start|end", default_value = "start", conflicts_with = "since")]
     from: Position,
     /// Start at the first record with this timestamp or a later one. TIME is a time such as
-    /// 2026-11-25T12:00:00+01:00 (UTC without an offset), a date, or milliseconds since 1970.
+    /// 2026-11-25T12:00:00+01:00 (UTC without an offset), a date such as 2026-11-25, or milliseconds
+    /// since 1970.
     /// -DURATION is a time before now, such as -5m or -1h30m. Producers set the timestamps: later
     /// records may be older.
     #[arg(long, value_name = "TIME|-DURATION", allow_hyphen_values = true)]

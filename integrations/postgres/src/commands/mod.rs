@@ -55,7 +55,8 @@ impl CommandLine {
     /// Returns the command line with its help. `init` and `man` ignore the flags of a connection, and hide them.
     pub fn described() -> clap::Command {
         // The help of `quipu` names its own commands and exit codes.
-        let timeout = "Give up after this many seconds of retries, from 1 to 86400. Default: 30";
+        let timeout =
+            "Give up after retrying for this long, from 1s to 1d. A plain number counts seconds. Default: 30s";
         let program = Self::command().mut_arg("timeout", |flag| flag.help(timeout).long_help(None));
         let global = program.get_arguments().filter(|argument| argument.is_global_set());
         let hidden: Vec<clap::Arg> = global.map(|argument| argument.clone().hide(true)).collect();

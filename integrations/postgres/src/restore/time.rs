@@ -4,7 +4,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use quipu_sdk::Timestamp;
-use quipu_sdk::units::{Precision, parse_utc, utc_text};
+use quipu_sdk::units::{Precision, parse_time, utc_text};
 
 use crate::wire::postgres_time;
 
@@ -48,23 +48,8 @@ impl TargetTime {
     }
 
     fn parse(text: &str) -> Option<Self> {
-        // The date and the time of day take 19 characters. The search for the zone skips them, since the date has `-`
-        // too.
-        let (local, zone) = text.split_at_checked(19 + text.get(19..)?.find(['Z', '+', '-'])?)?;
-        let local = parse_utc(local)?;
-        if zone == "Z" {
-            return Self::checked(local);
-        }
-        // psql prints whole hours without minutes.
-        let (hours, minutes) = zone[1..].split_once(':').unwrap_or((&zone[1..], "00"));
-        let number =
-            |digits: &str, bound| digits.parse::<u64>().ok().filter(|&number| digits.len() == 2 && number < bound);
-        let offset = Duration::from_secs(number(hours, 24)? * 3_600 + number(minutes, 60)? * 60);
-        Self::checked(match zone.as_bytes()[0] {
-            b'+' => local.checked_sub(offset)?,
-            b'-' => local.checked_add(offset)?,
-            _ => return None,
-        })
+        let time = parse_time(text).filter(|time| time.has_zone)?;
+        Self::checked(time.since_1970)
     }
 }
 

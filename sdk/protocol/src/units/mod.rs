@@ -10,7 +10,7 @@ mod utc;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-pub use utc::{Precision, parse_utc, utc_text};
+pub use utc::{ParsedTime, Precision, parse_time, utc_text};
 
 /// A unit, with its value in bytes or in nanoseconds.
 struct Unit {

@@ -42,8 +42,8 @@ pub(crate) struct TokenArguments {
     /// up to 16 times. Default: none.
     #[arg(long = "host", value_name = "HOST")]
     hosts: Vec<String>,
-    /// Time in which the token can be redeemed, up to 7d. The certificate is valid for a year.
-    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = quipu_sdk::units::parse_duration)]
+    /// Time in which the token can be redeemed, from 1s to 7d. The certificate is valid for a year.
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = quipu_sdk::units::seconds_in(1..=7 * 86_400))]
     valid: Duration,
 }
 

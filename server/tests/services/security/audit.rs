@@ -68,7 +68,7 @@ async fn audit_log_records_administrative_calls_denials_and_failed_logins() {
         });
         assert_eq!(found, expected);
         assert!(text.starts_with(message), "{found}");
-        let since_1970 = time.strip_suffix('Z').and_then(quipu_protocol::units::parse_utc).expect("RFC 3339");
+        let since_1970 = quipu_protocol::units::parse_time(time).expect("RFC 3339").since_1970;
         assert!(i64::try_from(since_1970.as_millis()).is_ok_and(|ms| ms >= began), "{found}");
     }
     let all = Value::from(within(records(&cluster)).await.expect("the log exists")).to_string();
