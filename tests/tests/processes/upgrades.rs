@@ -93,8 +93,14 @@ async fn backup_of_a_later_level_needs_a_later_program_and_a_finalized_cluster()
     }
     let verified = original.quipu_of(&former, ["backup", "verify", "--store", store]).is_refused().await;
     verified.shows("it needs Quipu").mentions("use the release of Quipu that has made them");
-    original.quipu_of(&former, ["backup", "prune", "--store", store, "--keep", "1"]).run().await;
-    let listed = original.quipu_of(&next, ["backup", "list", "--store", store, "--json"]).succeeds().await.json();
+    let list =
+        async || original.quipu_of(&next, ["backup", "list", "--store", store, "--json"]).succeeds().await.json();
+    let listed = list().await;
+    for [flag, value] in [["--keep", "1"], ["--id", listed[0]["id"].as_str().expect("an id")]] {
+        let prune = original.quipu_of(&former, ["backup", "prune", "--store", store, flag, value]);
+        prune.is_refused().await.mentions("of a later release");
+    }
+    let listed = list().await;
     assert_eq!(listed.as_array().map(Vec::len), Some(2), "the former release has deleted a backup");
     assert_eq!(listed[0]["level"], next.highest_level().get());
 

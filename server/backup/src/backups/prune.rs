@@ -41,12 +41,30 @@ struct Search {
 }
 
 impl Backups {
-    /// Fails unless the store has the backup or the run `id`.
-    pub async fn check_has(&self, id: &str) -> Result<(), BackupError> {
+    /// Fails unless the store has the backup or the run `id`. Also fails if that is of a later release, since this
+    /// program cannot tell what would be lost with it.
+    pub async fn check_may_delete(&self, id: &str) -> Result<(), BackupError> {
         if self.manifests_of(id).await?.is_empty() {
             return Err(BackupError::Invalid(format!("the store has no backup {id}: see `quipu backup list`")));
         }
+        if self.is_of_a_later_release(id).await? {
+            return Err(BackupError::Invalid(format!(
+                "backup {id} is of a later release of Quipu, and was not deleted: prune the store with that release"
+            )));
+        }
         Ok(())
+    }
+
+    /// Returns true if the backup or the run `id` is intact, and has a format that this program does not know.
+    pub async fn is_of_a_later_release(&self, id: &str) -> Result<bool, BackupError> {
+        for name in [id.to_owned(), marker_of(id)] {
+            if let Lookup::Unreadable(problem) = self.look_up(&name).await?
+                && problem.is_about_format()
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Deletes the backup or the run `id`, if it exists. Its data stay until the next [`prune`](Self::prune).

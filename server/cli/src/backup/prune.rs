@@ -33,7 +33,7 @@ impl PruneArguments {
     pub(super) async fn run(self, backups: &Backups, now: Timestamp) -> Result<(), Failure> {
         backups.check_is_in_use().await?;
         if let Some(id) = &self.id {
-            backups.check_has(id).await?;
+            backups.check_may_delete(id).await?;
         }
         let mut ids = Vec::from_iter(self.id);
         if self.keep.is_some() || self.keep_for.is_some() {
@@ -49,7 +49,7 @@ impl PruneArguments {
             }
             let entries = backups.list(None).await?.into_iter();
             let unreadable = entries.filter(|entry| entry.backup.is_none() && !ids.contains(&entry.id));
-            return check_none_is_unreadable(&unreadable.map(|entry| entry.id).collect());
+            return check_none_is_unreadable(backups, &unreadable.map(|entry| entry.id).collect()).await;
         }
         let pruned = backups.prune(&ids).await?;
         writeln!(screen, "deleted {count} and {}", counted(pruned.objects, "object", "objects"))?;
@@ -59,18 +59,21 @@ impl PruneArguments {
                  killed, run `quipu backup prune --id {id}`"
             ));
         }
-        check_none_is_unreadable(&pruned.unreadable)
+        check_none_is_unreadable(backups, &pruned.unreadable).await
     }
 }
 
 /// Fails if `ids`, the unreadable backups, is not empty. Pruning keeps the objects that an unreadable backup may need,
 /// and those may contain values that the operator wants erased.
-fn check_none_is_unreadable(ids: &BTreeSet<String>) -> Result<(), Failure> {
-    let explain = |id: &String| {
-        format!(
-            "backup {id} cannot be read, so its objects and all older ones stay: to delete it, run \
-             `quipu backup prune --id {id}`"
-        )
-    };
-    if ids.is_empty() { Ok(()) } else { Err(Failure::Refused(Vec::from_iter(ids.iter().map(explain)).join("\n"))) }
+async fn check_none_is_unreadable(backups: &Backups, ids: &BTreeSet<String>) -> Result<(), Failure> {
+    let mut lines = Vec::new();
+    for id in ids {
+        let advice = if backups.is_of_a_later_release(id).await? {
+            "it is of a later release of Quipu. Prune the store with that release".to_owned()
+        } else {
+            format!("to delete it, run `quipu backup prune --id {id}`")
+        };
+        lines.push(format!("backup {id} cannot be read, so its objects and all older ones stay: {advice}"));
+    }
+    if lines.is_empty() { Ok(()) } else { Err(Failure::Refused(lines.join("\n"))) }
 }
