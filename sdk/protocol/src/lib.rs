@@ -34,6 +34,7 @@ mod sessions;
 mod transactions;
 pub mod transport;
 pub mod units;
+pub mod urls;
 
 pub use checkpoint::Checkpoint;
 pub use digest::{Digest, DigestError};

@@ -152,7 +152,7 @@ pub(crate) enum ConfigCommand {
     ///
     /// Ignores environment variables and the state of the machine. Required settings that a file
     /// lacks are listed: flags or variables may set them. Standard error reports a file with which a
-    /// node starts only with --certs or --insecure.
+    /// node starts only with further flags, such as --certs or --insecure.
     Check {
         /// Configuration files.
         #[arg(required = true, value_name = "FILE")]
@@ -199,7 +199,7 @@ fn check(files: &[PathBuf]) -> Result<(), Failure> {
                     if missing.is_empty() { String::new() } else { format!("; not set: {}", missing.join(", ")) };
                 writeln!(output, "{}: valid{missing_note}", file.display())?;
                 // This is only a warning, because flags or variables may add the certificates.
-                if let Err(error) = check_exposure(&draft) {
+                if let Err(error) = check_as_a_whole(&draft) {
                     report(&format!("{}: {error}", file.display()));
                 }
                 // This is only a warning, because the file may be meant for another build.
@@ -241,12 +241,16 @@ fn show(arguments: ShowArguments) -> Result<(), Failure> {
         }
         table.write(&mut output::for_people(), "")?;
     }
-    check_exposure(&draft).map_err(refused)
+    check_as_a_whole(&draft).map_err(refused)
 }
 
-/// Checks that the node would not listen on a network without TLS. An incomplete draft passes.
-fn check_exposure(draft: &Draft) -> Result<(), ConfigError> {
-    draft.clone().validate().map_or(Ok(()), |config| config.check_exposure())
+/// Makes the checks of `quipu serve` that need all settings, such as that a node does not listen on a network without
+/// TLS. An incomplete draft passes.
+fn check_as_a_whole(draft: &Draft) -> Result<(), ConfigError> {
+    if !draft.missing().is_empty() {
+        return Ok(());
+    }
+    draft.clone().validate()?.check_exposure()
 }
 
 /// Returns the reason if the store is in a cloud, and this build has no clients for that.

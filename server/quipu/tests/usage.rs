@@ -281,6 +281,10 @@ fn config_check_reports_for_each_file_if_it_is_valid() {
     assert!(good.status.success(), "{good:?}");
     assert_eq!(text(&good.stdout), format!("{whole}: valid\n{part}: valid; not set: node_id, peers, data_dir\n"));
 
+    let needy = file("needy.toml", "[raft]\nrejoin_after_removal = 1\n[oauth]\nissuer = 'https://example.com'\n");
+    let incomplete = quipu(&["config", "check", &needy]);
+    assert!(text(&incomplete.stdout).contains("peers, join, oauth.audience, data_dir"), "{incomplete:?}");
+
     let in_a_cloud = quipu(&["config", "check", &file("cloud.toml", "[archive]\nstore = 's3://bucket'\n")]);
     assert!(in_a_cloud.status.success(), "{in_a_cloud:?}");
     assert_eq!(text(&in_a_cloud.stderr).contains("no cloud clients"), !cfg!(feature = "cloud"), "{in_a_cloud:?}");
@@ -291,6 +295,24 @@ fn config_check_reports_for_each_file_if_it_is_valid() {
     assert!(complaint.contains(&wrong) && complaint.contains("raft.election_timeout_min_ms = 500"), "{complaint}");
     assert!(text(&bad.stdout).contains("part.toml: valid"), "the other file is checked, too: {bad:?}");
     std::fs::remove_dir_all(&directory).expect("is removed");
+}
+
+#[test]
+fn config_commands_refuse_the_addresses_that_a_node_refuses_and_repeat_no_secret() {
+    for setting in [
+        "oauth.jwks=https://ann:secret@example.com/keys",
+        "oauth.jwks=https://ann:a/secret@example.com/keys",
+        "oauth.jwks=http://example.com/keys?key=secret",
+        "oauth.issuer=https://ann:secret@example.com",
+        "archive.store=s3://ann:secret@bucket/prefix",
+        "archive.store=ftp://bucket/prefix",
+    ] {
+        let shown = quipu(&["config", "show", "--set", setting]);
+        assert_eq!(shown.status.code(), Some(1), "{setting}: {shown:?}");
+        assert!(!text(&shown.stderr).contains("secret"), "{shown:?}");
+    }
+    let shown = quipu(&["config", "show", "--set", "oauth.jwks=https://example.com/keys?key=secret"]);
+    assert!(text(&shown.stdout).contains("https://example.com/keys?…"), "{shown:?}");
 }
 
 #[test]

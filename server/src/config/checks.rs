@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
+use quipu_objects::{BucketUrl, Location};
 use quipu_protocol::NodeId;
 
 use super::draft::Draft;
 use super::keys::{
     ADVERTISE, CLUSTER_NAME, CONSOLE_HOSTS, HTTP, JOIN, KAFKA_ADVERTISE, KAFKA_LISTEN, LISTEN, METRICS, NODE_ID,
-    OTLP_ENDPOINT, PEERS, ZONE,
+    OTLP_ENDPOINT, PEERS, STORE, ZONE,
 };
 use super::listeners::{self, ListenerConfig};
 use super::oauth::OauthConfig;
@@ -51,7 +52,10 @@ impl Draft {
         for address in kafka_listeners.iter().filter_map(|listener| listener.advertise.as_ref()) {
             check_kafka_advertise(address)?;
         }
-        Ok(())
+        if let Some(address) = &self.store {
+            check_store(address)?;
+        }
+        OauthConfig::check_values(&self.oauth)
     }
 
     fn kafka_listeners(&self) -> Result<Vec<ListenerConfig>, ConfigError> {
@@ -91,6 +95,10 @@ impl Draft {
         if describes_listeners && self.kafka.is_none() {
             missing.push(KAFKA_LISTEN);
         }
+        if self.settings.rejoin_after_removal == 1 && self.join.is_none() {
+            missing.push(JOIN);
+        }
+        missing.extend(OauthConfig::missing(&self.oauth));
         missing
     }
 
@@ -126,7 +134,7 @@ impl Draft {
         if self.missing().contains(&KAFKA_LISTEN) {
             return Err(missing(KAFKA_LISTEN, "--kafka"));
         }
-        if self.settings.rejoin_after_removal == 1 && self.join.is_none() {
+        if self.missing().contains(&JOIN) {
             return Err(missing(JOIN, "--join, which raft.rejoin_after_removal needs"));
         }
         let keys = SETTINGS.iter().map(|setting| setting.key);
@@ -145,7 +153,7 @@ impl Draft {
             join: self.join,
             cluster_name: self.cluster_name,
             zone: self.zone,
-            store: self.store.map(|address| quipu_objects::Location { address, key_file: self.key_file }),
+            store: self.store.map(|address| Location { address, key_file: self.key_file }),
             peers: self.peers,
             data_directory: self.data_directory,
             settings: self.settings,
@@ -174,6 +182,15 @@ fn check_label(key: &str, label: &str, max_length: usize, expected: &'static str
         return Ok(());
     }
     Err(ConfigError::BadValue { key: key.to_owned(), found: format!("{label:?}"), expected })
+}
+
+fn check_store(address: &str) -> Result<(), ConfigError> {
+    let location = Location { address: address.to_owned(), key_file: None };
+    if location.directory().is_some() || BucketUrl::parse(address).is_ok() {
+        return Ok(());
+    }
+    let expected = "a directory, or a URL such as s3://bucket/prefix, also with gs:// or az://, and without a login";
+    Err(ConfigError::bad_url(STORE, address, expected))
 }
 
 fn check_kafka_advertise(address: &str) -> Result<(), ConfigError> {

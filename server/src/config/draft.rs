@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use quipu_protocol::NodeId;
+use quipu_protocol::{NodeId, urls};
 use toml::{Table, Value};
 
 use super::ConfigError;
@@ -440,7 +440,7 @@ impl Draft {
             (KAFKA_ADVERTISE, self.kafka_advertise.clone()),
             (CERTS_DIR, self.certs_directory.as_ref().map(|path| path.display().to_string())),
         ];
-        let oauth = OAUTH.map(|key| (key, self.oauth.get(key).cloned()));
+        let oauth = OAUTH.map(|key| (key, self.oauth.get(key).map(|text| urls::without_secrets(text))));
         let endpoint = [(OTLP_ENDPOINT, self.otlp_endpoint.clone())];
         let settings = SETTINGS.iter().map(|setting| (setting.key, Some(setting.text(&self.settings))));
         let entry = |(key, value): (&str, _)| Entry { key: key.to_owned(), value, origin: self.origin(key) };

@@ -101,3 +101,11 @@ pub enum ConfigError {
         relation: &'static str,
     },
 }
+
+impl ConfigError {
+    /// Returns a [`BadValue`](Self::BadValue) that does not repeat the secrets in `url`.
+    pub(super) fn bad_url(key: &str, url: &str, expected: &'static str) -> Self {
+        let found = format!("{:?}", quipu_protocol::urls::without_secrets(url));
+        Self::BadValue { key: key.to_owned(), found, expected }
+    }
+}

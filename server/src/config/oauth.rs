@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use http::Uri;
 use http::uri::Scheme;
+use quipu_protocol::urls;
 
 use super::error::ConfigError;
 use super::keys::{CERTS_DIR, OAUTH_AUDIENCE, OAUTH_CA_FILE, OAUTH_ISSUER, OAUTH_JWKS, OAUTH_USER_CLAIM};
@@ -49,11 +50,33 @@ pub(crate) enum KeysLocation {
 }
 
 impl OauthConfig {
+    /// Checks those `texts` of the section's keys that no other key can make valid.
+    pub(super) fn check_values(texts: &BTreeMap<&str, String>) -> Result<(), ConfigError> {
+        if let Some(issuer) = texts.get(OAUTH_ISSUER) {
+            check_has_no_login(OAUTH_ISSUER, issuer)?;
+        }
+        if let Some(url) = texts.get(OAUTH_JWKS).filter(|jwks| jwks.contains("://")) {
+            check_has_no_login(OAUTH_JWKS, url)?;
+            check_https(OAUTH_JWKS, url, "an address with https://, or the path of a file")?;
+        }
+        Ok(())
+    }
+
+    /// Returns the keys that the section needs beside its `texts`.
+    pub(super) fn missing(texts: &BTreeMap<&str, String>) -> Vec<&'static str> {
+        if texts.values().all(String::is_empty) {
+            return Vec::new();
+        }
+        let is_unset = |key: &&str| texts.get(key).is_none_or(String::is_empty);
+        [OAUTH_ISSUER, OAUTH_AUDIENCE].into_iter().filter(is_unset).collect()
+    }
+
     /// Checks the `texts` of the section's keys. Returns `None` if none is set. An empty text counts as unset.
     pub(super) fn of(texts: &BTreeMap<&str, String>, has_certificates: bool) -> Result<Option<Self>, ConfigError> {
         if texts.values().all(String::is_empty) {
             return Ok(None);
         }
+        Self::check_values(texts)?;
         let text = |key| texts.get(key).filter(|text| !text.is_empty()).cloned();
         let issuer =
             text(OAUTH_ISSUER).ok_or(ConfigError::Missing { key: OAUTH_ISSUER, flag: "--set oauth.issuer=…" })?;
@@ -72,10 +95,7 @@ impl OauthConfig {
                 check_https(OAUTH_ISSUER, &issuer, "an address with https://, unless oauth.jwks is set")?;
                 KeysLocation::Discovered
             }
-            Some(url) if url.contains("://") => {
-                check_https(OAUTH_JWKS, &url, "an address with https://, or the path of a file")?;
-                KeysLocation::Url(url)
-            }
+            Some(url) if url.contains("://") => KeysLocation::Url(url),
             Some(path) => KeysLocation::File(path.into()),
         };
         let user_claim = text(OAUTH_USER_CLAIM).unwrap_or_else(|| "sub".to_owned());
@@ -83,18 +103,20 @@ impl OauthConfig {
     }
 }
 
-/// Refuses other schemes, since anybody on the network could replace the keys then. Also refuses a login, which a node
-/// would not use, and would repeat in its messages.
-fn check_https(key: &str, url: &str, expected: &'static str) -> Result<(), ConfigError> {
-    let parsed = url.parse::<Uri>().unwrap_or_default();
-    if parsed.authority().is_some_and(|authority| authority.as_str().contains('@')) {
-        let found = "an address with a user name".to_owned();
-        return Err(ConfigError::BadValue { key: key.to_owned(), found, expected: "an address without a login" });
+/// Refuses a login, which a node would not use, and would repeat in its messages.
+fn check_has_no_login(key: &str, url: &str) -> Result<(), ConfigError> {
+    if urls::has_login(url) {
+        return Err(ConfigError::bad_url(key, url, "an address without a login"));
     }
-    if parsed.scheme() == Some(&Scheme::HTTPS) {
+    Ok(())
+}
+
+/// Refuses other schemes, since anybody on the network could replace the keys then.
+fn check_https(key: &str, url: &str, expected: &'static str) -> Result<(), ConfigError> {
+    if url.parse::<Uri>().unwrap_or_default().scheme() == Some(&Scheme::HTTPS) {
         return Ok(());
     }
-    Err(ConfigError::BadValue { key: key.to_owned(), found: format!("{url:?}"), expected })
+    Err(ConfigError::bad_url(key, url, expected))
 }
 
 #[cfg(test)]

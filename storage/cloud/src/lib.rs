@@ -14,7 +14,7 @@ use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::path::Path;
 use object_store::{Error, ObjectStore, ObjectStoreExt as _, RetryConfig};
-use quipu_objects::{Bucket, CloudError, MAX_OBJECT_BYTES, Pending};
+use quipu_objects::{Bucket, BucketUrl, CloudError, MAX_OBJECT_BYTES, Pending, Provider};
 
 /// Opens `s3://`, `gs://` or `az://` with `BUCKET/PREFIX`. The variables of the process that begin with `AWS_`,
 /// `GOOGLE_` or `AZURE_` contain the credentials and the endpoint. See [`quipu_objects::Cloud`].
@@ -22,21 +22,17 @@ pub fn open(url: &str) -> Result<Arc<dyn Bucket>, CloudError> {
     // This fails only if the program has already installed a provider, which is then used.
     #[expect(deprecated, reason = "ring builds in seconds")]
     let _ = rustls::crypto::ring::default_provider().install_default();
-    // A URL without a scheme yields an empty bucket name, which is refused below.
-    let (scheme, rest) = url.split_once("://").unwrap_or_default();
-    let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+    let BucketUrl { provider, bucket, prefix } = BucketUrl::parse(url)?;
     let prefix = Path::parse(prefix).map_err(|error| CloudError::Client(error.into()))?;
-    if bucket.is_empty()
-        || !bucket.chars().all(|character| character.is_ascii_alphanumeric() || "._-".contains(character))
-    {
-        return Err(CloudError::InvalidBucket);
-    }
     let retry = RetryConfig { max_retries: 5, retry_timeout: Duration::from_secs(20), ..RetryConfig::default() };
-    let store = match scheme {
-        "s3" => AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retry).build().map(boxed),
-        "gs" => GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket).with_retry(retry).build().map(boxed),
-        "az" => MicrosoftAzureBuilder::from_env().with_container_name(bucket).with_retry(retry).build().map(boxed),
-        _ => return Err(CloudError::UnknownScheme),
+    let store = match provider {
+        Provider::Amazon => AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retry).build().map(boxed),
+        Provider::Google => {
+            GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket).with_retry(retry).build().map(boxed)
+        }
+        Provider::Azure => {
+            MicrosoftAzureBuilder::from_env().with_container_name(bucket).with_retry(retry).build().map(boxed)
+        }
     };
     Ok(Arc::new(CloudBucket { store: store.map_err(|error| CloudError::Client(error.into()))?, prefix }))
 }

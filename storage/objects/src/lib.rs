@@ -15,5 +15,5 @@ mod store;
 pub use bucket::{Bucket, MAX_OBJECT_BYTES, MemoryBucket, Pending};
 pub use error::{CloudError, KeyFileError, StoreError};
 pub use keys::{KeyId, Keys};
-pub use location::{Cloud, Location, no_cloud};
+pub use location::{BucketUrl, Cloud, Location, Provider, no_cloud};
 pub use store::{READS_OF_DAMAGED, Store};

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quipu_protocol::environment::Environment;
+use quipu_protocol::urls;
 
 use crate::bucket::Bucket;
 use crate::directory::Directory;
@@ -22,6 +23,46 @@ pub type Cloud = fn(&str) -> Result<Arc<dyn Bucket>, CloudError>;
 /// The [`Cloud`] of a program without cloud clients.
 pub fn no_cloud(_url: &str) -> Result<Arc<dyn Bucket>, CloudError> {
     Err(CloudError::NoClients)
+}
+
+/// Provider of a bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Provider {
+    /// Amazon S3 or a compatible store, with the scheme `s3`.
+    Amazon,
+    /// Google Cloud Storage, with the scheme `gs`.
+    Google,
+    /// Azure Blob Storage, with the scheme `az`.
+    Azure,
+}
+
+/// The parts of a URL such as `s3://bucket/prefix`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BucketUrl<'a> {
+    /// The provider that the scheme names.
+    pub provider: Provider,
+    /// Name of the bucket.
+    pub bucket: &'a str,
+    /// Path inside of the bucket. It may be empty.
+    pub prefix: &'a str,
+}
+
+impl<'a> BucketUrl<'a> {
+    /// Splits `url` into its parts. That needs no cloud client, so every build can check a configuration.
+    pub fn parse(url: &'a str) -> Result<Self, CloudError> {
+        let (provider, rest) = match url.split_once("://") {
+            Some(("s3", rest)) => (Provider::Amazon, rest),
+            Some(("gs", rest)) => (Provider::Google, rest),
+            Some(("az", rest)) => (Provider::Azure, rest),
+            _ => return Err(CloudError::UnknownScheme),
+        };
+        let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+        let is_allowed = |character: char| character.is_ascii_alphanumeric() || "._-".contains(character);
+        if bucket.is_empty() || !bucket.chars().all(is_allowed) {
+            return Err(CloudError::InvalidBucket);
+        }
+        Ok(Self { provider, bucket, prefix })
+    }
 }
 
 /// Address and keys of a store.
@@ -64,8 +105,8 @@ impl Location {
     }
 
     fn open_bucket(&self, cloud: Cloud, environment: &Environment) -> Result<Arc<dyn Bucket>, StoreError> {
-        let unusable =
-            |reason: &dyn Display| StoreError::Config(format!("cannot use the store {:?}: {reason}", self.address));
+        let address = urls::without_secrets(&self.address);
+        let unusable = |reason: &dyn Display| StoreError::Config(format!("cannot use the store {address:?}: {reason}"));
         let Some(directory) = self.directory() else { return cloud(&self.address).map_err(|error| unusable(&error)) };
         let root = std::path::absolute(directory).map_err(|error| unusable(&error))?;
         Ok(Arc::new(Directory::new(root, environment.clone())))

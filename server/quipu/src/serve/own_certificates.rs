@@ -13,7 +13,8 @@ const DEFAULT_PORT: &str = "7001";
 /// If `draft` has neither a node id nor peers, makes it node 1 of a single-node cluster at 127.0.0.1. Returns any other
 /// draft unchanged.
 pub(super) fn alone_by_default(draft: Draft) -> Result<Draft, ConfigError> {
-    if draft.missing() != ["node_id", "peers"] {
+    let missing = draft.missing();
+    if !missing.contains(&"node_id") || !missing.contains(&"peers") {
         return Ok(draft);
     }
     let listen = draft.entries().into_iter().find(|entry| entry.key == "listen").and_then(|entry| entry.value);

@@ -78,9 +78,9 @@ impl Source {
     async fn get<T: DeserializeOwned>(&self, url: &str) -> Result<T, LoadError> {
         let body = self.https.get(url, MAX_DOCUMENT_BYTES).await;
         // The query may contain a secret, and errors reach the node's log and the cluster's status.
-        let place = url.split_once('?').map_or(url, |(place, _)| place);
-        let body = body.map_err(|source| LoadError::Request { url: place.to_owned(), source })?;
-        serde_json::from_slice(&body).map_err(|source| LoadError::Syntax { place: place.to_owned(), source })
+        let place = quipu_protocol::urls::without_secrets(url);
+        let body = body.map_err(|source| LoadError::Request { url: place.clone(), source })?;
+        serde_json::from_slice(&body).map_err(|source| LoadError::Syntax { place, source })
     }
 }
 
