@@ -1,11 +1,12 @@
 # shellcheck shell=bash
-# A leader does not give up on a batch because its followers are late. A producer without idempotence would store it twice.
+# A leader neither gives up on a batch nor refuses one because its followers are late. A producer without idempotence would
+# store the batch twice, or behind a later one.
 needs=(kafka)
 
 LATE_SECONDS=3
 
-# With one request in flight, a refused batch keeps its place.
-produce() { feed | kc -P -t orders -X enable.idempotence=false -X max.in.flight=1; }
+# Further batches arrive while the followers are late. librdkafka retries a refused one, and tells that only in its debug log.
+produce() { feed | kc -P -t orders -X enable.idempotence=false -d msg; }
 
 main() {
   local followers
@@ -25,4 +26,6 @@ main() {
 
   end_feed
   exactly_once "the topic orders" read_topic orders
+  grep -q 'message(s) .* delivered' "$run/kcat.log" || fail "the debug log does not report the outcomes of batches"
+  same "batches with an error" "$(grep -c 'encountered error' "$run/kcat.log" || true)" 0
 }

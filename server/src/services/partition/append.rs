@@ -33,7 +33,7 @@ const ELECTION_WAIT: Duration = Duration::from_secs(2);
 const LEADER_CHECK_AFTER: Duration = Duration::from_secs(1);
 
 /// Extra time for which a batch without a producer id waits after its leader has lost the majority. Giving up is costly
-/// for such a batch, because the client's retry may store it twice.
+/// for such a batch, because the client's retry may store it twice, or behind a later batch.
 const PATIENCE_WITHOUT_IDEMPOTENCE: Duration = Duration::from_secs(5);
 
 /// Time without a majority after which a leader refuses batches. A refusal makes librdkafka look for the new leader,
@@ -135,7 +135,8 @@ impl Partition {
         permit.caller().store(self.name(), batch.len() as u64)?;
         let batch = self.inspect(batch).await?;
 
-        let log = self.open_for_append(&permit, deadline).await?;
+        let is_idempotent = batch.inspected.header.producer.is_some();
+        let log = self.open_for_append(&permit, is_idempotent, deadline).await?;
         let replica = log.replica()?.clone();
         let start = replica.range().start();
 
@@ -175,8 +176,14 @@ impl Partition {
         Ok(Proposed { start, replica, outcome })
     }
 
-    /// Opens the log, and waits for the election after its wake-up. Fails if this node is cut off from the majority.
-    async fn open_for_append(&self, permit: &Permit, deadline: Duration) -> Result<Log, v1::Error> {
+    /// Opens the log, and waits for the election after its wake-up. A batch that is not idempotent also waits for a
+    /// majority that is late. Fails if this node is cut off from the majority.
+    async fn open_for_append(
+        &self,
+        permit: &Permit,
+        is_idempotent: bool,
+        deadline: Duration,
+    ) -> Result<Log, v1::Error> {
         let clock = &permit.shared().environment.clock;
         let log = loop {
             match Log::open(permit, self.id.get()).await {
@@ -187,7 +194,13 @@ impl Partition {
             }
         };
         log.replica()?.wait_for_first_leader(ELECTION_WAIT).await;
-        if log.replica()?.group().is_cut_off_for(CUT_OFF_AFTER) {
+        let group = log.replica()?.group();
+        if !is_idempotent {
+            let time_left = deadline.saturating_sub(clock.monotonic());
+            // After a timeout, the batch is refused below or by the replica.
+            let _ = clock.timeout(time_left, group.wait_for_late_majority(PATIENCE_WITHOUT_IDEMPOTENCE)).await;
+        }
+        if group.is_cut_off_for(CUT_OFF_AFTER) {
             return Err(v1::Error::unavailable("this node reaches no majority of the partition's replicas"));
         }
         Ok(log)
