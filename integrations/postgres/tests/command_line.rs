@@ -49,12 +49,21 @@ fn help_explains_each_command_and_its_connection_flags() {
         assert!(words.len() > 2, "{name} is not explained:\n{text}");
         let own = help(&[name]);
         for flag in ["--bootstrap <", "--timeout <", "--certs <", "--profile <"] {
-            assert_eq!(own.contains(flag), name != "init", "{flag}: {own}");
+            assert_eq!(own.contains(flag), !matches!(name, "init" | "man"), "{flag}: {own}");
         }
         names.push(name);
     }
     names.sort_unstable();
-    assert_eq!(names, ["backup", "fetch", "init", "receive", "restore", "serve", "status", "takeover"]);
+    assert_eq!(names, ["backup", "fetch", "init", "man", "receive", "restore", "serve", "status", "takeover"]);
+}
+
+#[test]
+fn manual_is_written_without_a_cluster() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let pages = directory.path().join("man1");
+    assert_eq!(exit_code(&["man", "--dir", pages.to_str().expect("a path in UTF-8")]), Some(0));
+    let page = fs::read_to_string(pages.join("quipu-postgres-receive.1")).expect("a page");
+    assert!(page.contains("synchronous standby"), "{page}");
 }
 
 #[test]
