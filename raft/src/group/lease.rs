@@ -136,24 +136,23 @@ impl<M: Machine> Group<M> {
         self.lacks_majority() && self.majority_age().is_some_and(|age| age > time)
     }
 
-    /// Waits while this leader would refuse a command because its majority is late, or would do so soon. Ends once the
-    /// majority has been silent for `patience` beyond the lease, and at once if this replica does not lead.
+    /// True if this leader would refuse a command because its majority is late, or would do so soon. False again once
+    /// the majority has been silent for `patience` beyond the lease.
+    pub fn is_majority_late(&self, patience: Duration) -> bool {
+        self.patience_left(patience).is_some()
+    }
+
+    /// True if this replica leads, and its majority has been silent for `patience` beyond the lease.
+    pub fn is_majority_lost(&self, patience: Duration) -> bool {
+        let limit = self.inner.quorum_timeout + patience;
+        self.lacks_majority() && self.majority_age().is_some_and(|age| age >= limit)
+    }
+
+    /// Waits while [the majority is late](Self::is_majority_late).
     pub async fn wait_for_late_majority(&self, patience: Duration) {
-        let clock = &self.inner.environment.clock;
-        let lease = self.inner.quorum_timeout;
-        let patience_left = || {
-            let now = clock.monotonic();
-            let silent_for = now.saturating_sub(self.followed_at(now)?);
-            let is_late = silent_for > lease * 3 / 4;
-            (lease + patience).checked_sub(silent_for).filter(|left| is_late && !left.is_zero())
-        };
-        // Most calls end here, without the cost of subscriptions.
-        if patience_left().is_none() {
-            return;
-        }
         let mut answers = self.inner.acks.changes();
         let mut roles = self.watch_roles();
-        while let Some(left) = patience_left() {
+        while let Some(left) = self.patience_left(patience) {
             tokio::select! {
                 biased;
                 // The sender exists as long as this replica.
@@ -161,9 +160,18 @@ impl<M: Machine> Group<M> {
                 is_running = roles.changed() => if !is_running {
                     return;
                 },
-                () = clock.sleep(left) => {}
+                () = self.inner.environment.clock.sleep(left) => {}
             }
         }
+    }
+
+    /// Returns for how much longer the majority counts as late; `None` if it is not late, or this replica does not lead.
+    fn patience_left(&self, patience: Duration) -> Option<Duration> {
+        let lease = self.inner.quorum_timeout;
+        let now = self.inner.environment.clock.monotonic();
+        let silent_for = now.saturating_sub(self.followed_at(now)?);
+        let is_late = silent_for > lease * 3 / 4;
+        (lease + patience).checked_sub(silent_for).filter(|left| is_late && !left.is_zero())
     }
 
     /// Latest moment at which a majority followed this leader. Unlike [`quorum_as_of`](Self::quorum_as_of), it does not

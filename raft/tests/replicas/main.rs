@@ -9,6 +9,7 @@ mod barriers;
 mod bootstrap;
 mod cluster;
 mod conformance;
+mod late_majority;
 mod metadata;
 mod network;
 mod sharing;

@@ -30,8 +30,8 @@ pub use coordinator::{
 };
 pub use log::{
     AppendConditions, AppendError, Appended, Awaited, BatchRefusal, CommandError, Cursor, CursorAction, CursorError,
-    CursorHold, CursorTotals, CursorView, ForgottenBatch, Hold, HoldPolicy, HoldState, HoldUsage, Isolation,
-    LogMachine, LogOptions, LogRange, LogReplica, LogView, MAX_CARRIED_BYTES, MAX_CARRIED_COMMITS,
+    CursorHold, CursorTotals, CursorView, EXTRA_PATIENCE, ForgottenBatch, Hold, HoldPolicy, HoldState, HoldUsage,
+    Isolation, LogMachine, LogOptions, LogRange, LogReplica, LogView, MAX_CARRIED_BYTES, MAX_CARRIED_COMMITS,
     MAX_CURSOR_METADATA_BYTES, MAX_CURSORS, MAX_HOLDER_BYTES, MAX_HOLDS, Newcomers, ProducerState, REQUEST_ID_BYTES,
     ReadError, ReadResult, Retained, Retention, SeekResult, Timestamps, TrimError, WeakReplica, WriterCommandError,
     WriterLease, WriterStatus, allocated_at, check_batch, limits_timestamps, next_producer_id,

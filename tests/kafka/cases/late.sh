@@ -6,7 +6,8 @@ needs=(kafka)
 LATE_SECONDS=3
 
 # Further batches arrive while the followers are late. librdkafka retries a refused one, and tells that only in its debug log.
-produce() { feed | kc -P -t orders -X enable.idempotence=false -d msg; }
+# The batches are small, so that they soon exceed the entries in flight, and wait in the log's queue.
+produce() { feed | kc -P -t orders -X enable.idempotence=false -X batch.num.messages=10 -d msg; }
 
 main() {
   local followers

@@ -15,7 +15,7 @@ use quipu_protocol::access::Action;
 use quipu_protocol::batch::{BatchError, BatchHeader, BatchKind, BatchLimits, Compression, KafkaBatch};
 use quipu_protocol::v1::error::Kind;
 use quipu_protocol::{Offset, UserName, v1};
-use quipu_state::{AppendConditions, Appended, ForgottenBatch, LogReplica, Newcomers};
+use quipu_state::{AppendConditions, Appended, EXTRA_PATIENCE, ForgottenBatch, LogReplica, Newcomers};
 
 use super::Partition;
 use crate::security::Need;
@@ -31,10 +31,6 @@ const ELECTION_WAIT: Duration = Duration::from_secs(2);
 
 /// Time after which an unanswered append checks that its node still leads.
 const LEADER_CHECK_AFTER: Duration = Duration::from_secs(1);
-
-/// Extra time for which a batch without a producer id waits after its leader has lost the majority. Giving up is costly
-/// for such a batch, because the client's retry may store it twice, or behind a later batch.
-const PATIENCE_WITHOUT_IDEMPOTENCE: Duration = Duration::from_secs(5);
 
 /// Time without a majority after which a leader refuses batches. A refusal makes librdkafka look for the new leader,
 /// whereas after a timeout it would retry on this node.
@@ -135,8 +131,9 @@ impl Partition {
         permit.caller().store(self.name(), batch.len() as u64)?;
         let batch = self.inspect(batch).await?;
 
-        let is_idempotent = batch.inspected.header.producer.is_some();
-        let log = self.open_for_append(&permit, is_idempotent, deadline).await?;
+        // Without sequence numbers, nothing keeps the client's next batch from overtaking the retry of this one.
+        let is_patient = batch.inspected.header.producer.is_none();
+        let log = self.open_for_append(&permit, is_patient, deadline).await?;
         let replica = log.replica()?.clone();
         let start = replica.range().start();
 
@@ -145,7 +142,7 @@ impl Partition {
             Position::Later => Newcomers::Strict,
         };
         let transaction = transaction.map(Box::new);
-        let mut conditions = AppendConditions { newcomers, transaction, ..AppendConditions::default() };
+        let mut conditions = AppendConditions { newcomers, transaction, is_patient, ..AppendConditions::default() };
         let header = &batch.inspected.header;
         let doubts = Doubts {
             may_be_forgotten: position != Position::Later && replica.may_have_forgotten(header),
@@ -176,14 +173,8 @@ impl Partition {
         Ok(Proposed { start, replica, outcome })
     }
 
-    /// Opens the log, and waits for the election after its wake-up. A batch that is not idempotent also waits for a
-    /// majority that is late. Fails if this node is cut off from the majority.
-    async fn open_for_append(
-        &self,
-        permit: &Permit,
-        is_idempotent: bool,
-        deadline: Duration,
-    ) -> Result<Log, v1::Error> {
+    /// Opens the log, and waits for the election after its wake-up. Fails if this node is cut off from the majority.
+    async fn open_for_append(&self, permit: &Permit, is_patient: bool, deadline: Duration) -> Result<Log, v1::Error> {
         let clock = &permit.shared().environment.clock;
         let log = loop {
             match Log::open(permit, self.id.get()).await {
@@ -195,12 +186,9 @@ impl Partition {
         };
         log.replica()?.wait_for_first_leader(ELECTION_WAIT).await;
         let group = log.replica()?.group();
-        if !is_idempotent {
-            let time_left = deadline.saturating_sub(clock.monotonic());
-            // After a timeout, the batch is refused below or by the replica.
-            let _ = clock.timeout(time_left, group.wait_for_late_majority(PATIENCE_WITHOUT_IDEMPOTENCE)).await;
-        }
-        if group.is_cut_off_for(CUT_OFF_AFTER) {
+        let is_cut_off =
+            if is_patient { group.is_majority_lost(EXTRA_PATIENCE) } else { group.is_cut_off_for(CUT_OFF_AFTER) };
+        if is_cut_off {
             return Err(v1::Error::unavailable("this node reaches no majority of the partition's replicas"));
         }
         Ok(log)
@@ -288,7 +276,7 @@ impl Partition {
 /// arrival of the append to its deadline.
 ///
 /// That is the case at the deadline, or once the replica has lost its leadership. A batch that is not idempotent keeps
-/// waiting until the replica has lacked a majority for [`PATIENCE_WITHOUT_IDEMPOTENCE`].
+/// waiting until the replica has lacked a majority for [`EXTRA_PATIENCE`], because its retry may be stored twice.
 async fn wait_until_hopeless(shared: &Shared, replica: &LogReplica, is_idempotent: bool, time: Range<Duration>) {
     let clock = &shared.environment.clock;
     // The delay counts from the arrival: this future runs only once the earlier requests of its connection are
@@ -301,10 +289,12 @@ async fn wait_until_hopeless(shared: &Shared, replica: &LogReplica, is_idempoten
             if is_idempotent {
                 return;
             }
-            clock.sleep(PATIENCE_WITHOUT_IDEMPOTENCE).await;
-            if replica.group().is_cut_off_for(PATIENCE_WITHOUT_IDEMPOTENCE) {
+            // This wait counts from the majority's last answer, so it does not add up over a connection's requests.
+            replica.group().wait_for_late_majority(EXTRA_PATIENCE).await;
+            if replica.group().is_majority_lost(EXTRA_PATIENCE) {
                 return;
             }
+            clock.sleep(LEADER_CHECK_AFTER).await;
         }
     };
     let time_left = time.end.saturating_sub(clock.monotonic());

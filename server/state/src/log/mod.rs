@@ -88,7 +88,7 @@ pub use producers::{
     next_producer_id,
 };
 pub use queue::QueueFootprint;
-pub use queue::{AppendConditions, LogOptions, Timestamps};
+pub use queue::{AppendConditions, EXTRA_PATIENCE, LogOptions, Timestamps};
 pub use read::ReadResult;
 pub use seek::SeekResult;
 pub use settings::{BatchRefusal, check_batch, limits_timestamps};

@@ -12,6 +12,9 @@
 //! includes them. Without appends, all of them are proposed as one entry, about once per
 //! `cursor_commit_interval`.
 //!
+//! A leader refuses what waits once its majority is late, so that the callers look for another leader. But while a
+//! *patient* append waits, the whole queue waits for the majority, for up to [`EXTRA_PATIENCE`].
+//!
 //! # Invariant
 //! An append is reported as not applied only if openraft never received it, or refused it before
 //! appending.
@@ -47,6 +50,9 @@ pub(super) use proposer::{Proposer, result_of, space_shortage};
 
 /// Initial capacity for an entry's batches. It grows for entries with more.
 const USUAL_BATCHES: usize = 64;
+
+/// Time by which a [patient](AppendConditions::is_patient) append waits longer than others before it is refused.
+pub const EXTRA_PATIENCE: Duration = Duration::from_secs(5);
 
 /// Limits and batching of a log's appends.
 #[derive(Clone, Debug)]
@@ -158,6 +164,8 @@ pub struct AppendConditions {
     pub user: Option<UserName>,
     /// Source of the records' timestamps.
     pub timestamps: Timestamps,
+    /// True if a refusal is costly, because the caller's later batches would be stored before the retry of this one.
+    pub is_patient: bool,
 }
 
 /// Sends the answer to one append.
@@ -177,6 +185,12 @@ impl QueuedAppend {
     fn bytes(&self) -> u64 {
         self.batch.len() as u64 + carried_bytes(&self.conditions)
     }
+
+    /// True if the append has waited for too long, given that an ordinary one has if it arrived before `since`.
+    fn is_expired(&self, since: Duration) -> bool {
+        let extra = if self.conditions.is_patient { EXTRA_PATIENCE } else { Duration::ZERO };
+        self.since + extra < since
+    }
 }
 
 /// Size of the commits and the transaction that an append carries, in bytes.
@@ -191,6 +205,8 @@ pub(super) struct Queue {
     waiting: VecDeque<QueuedAppend>,
     /// Size of the `waiting` appends in an entry, in bytes.
     bytes: u64,
+    /// Number of the `waiting` appends that are patient.
+    patient: usize,
     pub(super) commands: VecDeque<QueuedCommand>,
     /// Earliest deadline of the waiting commands, if one has a deadline.
     pub(super) commands_due: Option<Duration>,
@@ -300,8 +316,7 @@ impl AppendQueue {
                 let limit = options.append_queue_bytes;
                 return Err(CommandError::Overloaded { bound: "append_queue_bytes", limit }.into());
             }
-            queue.bytes += bytes;
-            queue.waiting.push_back(QueuedAppend { batch, conditions, since: now, trace, answer });
+            queue.push(QueuedAppend { batch, conditions, since: now, trace, answer });
         }
         self.arrived.notify_one();
         Ok(outcome)
@@ -322,6 +337,21 @@ impl AppendQueue {
         let round = budget.begin(Purpose::Entry).await;
         // An entry without a majority would keep its round from the other logs of the node.
         if group.lacks_majority() { None } else { Some(round) }
+    }
+
+    /// True if nothing may be proposed now, because the late majority would get a patient append refused.
+    fn waits_for_majority(&self, group: &Group<LogMachine>) -> bool {
+        let has_patient = self.lock().patient > 0;
+        has_patient && group.is_majority_late(EXTRA_PATIENCE)
+    }
+
+    /// Fails all appends if a patient one is among them, and the majority has not returned in time. Their callers then
+    /// look for another leader, although the entries in flight leave no room to propose anything.
+    fn refuse_if_majority_is_lost(&self, group: &Group<LogMachine>) {
+        let has_patient = self.lock().patient > 0;
+        if has_patient && group.is_majority_lost(EXTRA_PATIENCE) {
+            self.lock().refuse_appends(&CommandError::NotLeader { leader: None });
+        }
     }
 
     fn fills_an_entry(&self) -> bool {
@@ -370,11 +400,17 @@ impl AppendQueue {
         taken
     }
 
-    /// Fails the appends and commands that arrived before `since`.
+    /// Fails the appends and commands that arrived before `since`. Patient appends have more time.
     fn expire(&self, since: Duration) {
         let mut queue = self.lock();
-        while queue.waiting.front().is_some_and(|waiting| waiting.since < since) {
-            let _ = queue.pop().answer.send(Err(CommandError::Unavailable.into()));
+        // Each append is taken from the front once, so those that stay keep their order.
+        for _ in 0..queue.waiting.len() {
+            let waiting = queue.pop();
+            if waiting.is_expired(since) {
+                let _ = waiting.answer.send(Err(CommandError::Unavailable.into()));
+            } else {
+                queue.push(waiting);
+            }
         }
         waiting::expire(&mut queue.commands, since);
     }
@@ -382,9 +418,7 @@ impl AppendQueue {
     /// Rejects queued and future appends.
     fn close(&self, reason: StopReason) {
         let mut queue = self.lock();
-        while !queue.waiting.is_empty() {
-            let _ = queue.pop().answer.send(Err(CommandError::Stopped(reason.clone()).into()));
-        }
+        queue.refuse_appends(&CommandError::Stopped(reason.clone()));
         waiting::close(&mut queue.commands, &reason);
         queue.closed = Some(reason);
     }
@@ -395,9 +429,22 @@ impl AppendQueue {
 }
 
 impl Queue {
+    fn push(&mut self, waiting: QueuedAppend) {
+        self.bytes += waiting.bytes();
+        self.patient += usize::from(waiting.conditions.is_patient);
+        self.waiting.push_back(waiting);
+    }
+
+    fn refuse_appends(&mut self, error: &CommandError) {
+        while !self.waiting.is_empty() {
+            let _ = self.pop().answer.send(Err(error.clone().into()));
+        }
+    }
+
     fn pop(&mut self) -> QueuedAppend {
         let waiting = self.waiting.pop_front().expect("the queue is not empty");
         self.bytes -= waiting.bytes();
+        self.patient -= usize::from(waiting.conditions.is_patient);
         waiting
     }
 }

@@ -17,7 +17,7 @@ use quipu_storage::journal::Journal;
 
 use super::append_times::AppendTimes;
 use super::waiting::{self, CommandResponder, refuse};
-use super::{AppendConditions, AppendQueue, AppendResponder, LogOptions, QueuedAppend};
+use super::{AppendConditions, AppendQueue, AppendResponder, EXTRA_PATIENCE, LogOptions, QueuedAppend};
 use crate::log::commands::Commands;
 use crate::log::producers::Newcomers;
 use crate::log::{AppendError, Appended, CommandError, LogMachine};
@@ -35,12 +35,13 @@ pub(in crate::log) struct Proposer {
 }
 
 impl Proposer {
-    /// Proposes until the group stops. The loop reacts to four events, in this order:
+    /// Proposes until the group stops. The loop reacts to five events, in this order:
     ///
     /// 1. An entry in flight is answered, which makes room for another one.
     /// 2. The group stops. All waiting callers get an error.
     /// 3. Something waits, there is room, and it is the log's turn on its node. The next entry is proposed.
-    /// 4. Entries get no answer for a long time. Callers that have waited as long get an error.
+    /// 4. The wait for a late majority ends. Nothing is proposed during that wait, which only patient appends cause.
+    /// 5. Nothing can be proposed for a long time. Callers that have waited as long get an error.
     pub(in crate::log) async fn run(self) {
         let Self { queue, group, journal, clock, .. } = &self;
         let options = queue.options();
@@ -54,6 +55,8 @@ impl Proposer {
         loop {
             queue.in_flight.store(in_flight.len(), Ordering::Relaxed);
             let is_full = in_flight.len() >= options.entries_in_flight || bytes_in_flight >= window;
+            queue.refuse_if_majority_is_lost(group);
+            let is_held = queue.waits_for_majority(group);
             tokio::select! {
                 biased;
                 Some(bytes) = in_flight.any() => bytes_in_flight -= bytes,
@@ -61,7 +64,11 @@ impl Proposer {
                     queue.close(reason);
                     break;
                 }
-                round = queue.next_round(group, &**clock, turn), if !is_full => {
+                round = queue.next_round(group, &**clock, turn), if !is_full && !is_held => {
+                    // The append may have arrived just now, or the majority may have become late.
+                    if queue.waits_for_majority(group) {
+                        continue;
+                    }
                     let taken = self.take_accepted(window).await;
                     let bytes: u64 = taken.iter().map(QueuedAppend::bytes).sum();
                     if let Some(answered) = self.propose(taken, round, &mut turn).await {
@@ -69,7 +76,8 @@ impl Proposer {
                         in_flight.push(Box::pin(answered.map(move |()| bytes)));
                     }
                 }
-                () = &mut patience, if is_full || (!in_flight.is_empty() && group.lacks_majority()) => {
+                () = group.wait_for_late_majority(EXTRA_PATIENCE), if is_held => {}
+                () = &mut patience, if is_full || is_held || (!in_flight.is_empty() && group.lacks_majority()) => {
                     queue.expire(clock.monotonic().saturating_sub(options.patience));
                     patience = clock.sleep(options.patience);
                 }

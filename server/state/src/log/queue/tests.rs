@@ -135,6 +135,24 @@ fn expired_append_was_never_proposed() {
 }
 
 #[test]
+fn patient_append_expires_later_and_keeps_its_place() {
+    let queue = small();
+    let patient = AppendConditions { is_patient: true, ..Default::default() };
+    let mut first = queue.try_push(batch(1), patient.clone(), None, NOW).unwrap();
+    let mut ordinary = push(&queue, 2);
+    let _last = queue.try_push(batch(3), patient, None, NOW + Duration::from_secs(1)).unwrap();
+
+    queue.expire(NOW + EXTRA_PATIENCE);
+    assert_eq!(ordinary.try_recv().unwrap(), Err(CommandError::Unavailable.into()));
+    first.try_recv().unwrap_err();
+
+    queue.expire(NOW + EXTRA_PATIENCE + Duration::from_secs(1));
+    assert_eq!(first.try_recv().unwrap(), Err(CommandError::Unavailable.into()));
+    assert_eq!(take(&queue), [3]);
+    assert_eq!(queue.lock().patient, 0);
+}
+
+#[test]
 fn closed_queue_returns_the_reason() {
     let queue = small();
     let mut waiting = push(&queue, 1);
