@@ -7,8 +7,9 @@ use std::time::Duration;
 use quipu_sdk::Timestamp;
 use quipu_sdk::units::{self, UnitError};
 
-/// The numbers besides 0 that count as milliseconds since 1970: those of the years from 1973 to 2286.
-const PLAUSIBLE_MILLISECONDS: Range<i64> = 100_000_000_000..10_000_000_000_000;
+/// The numbers besides 0 that count as milliseconds since 1970: those of the years from 2001 to 2286. A smaller one
+/// may be a date with a time of day, such as 202611251200.
+const PLAUSIBLE_MILLISECONDS: Range<i64> = 1_000_000_000_000..10_000_000_000_000;
 
 /// A time, or a duration before now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +41,7 @@ pub enum InvalidSince {
     Duration(UnitError),
     /// The text is a number that is more likely a date without dashes, or seconds since 1970.
     #[error(
-        "a number counts milliseconds since 1970, and needs 12 or 13 digits. Write a date with dashes, as in 2026-11-25, \
+        "a number counts milliseconds since 1970, and needs 13 digits. Write a date with dashes, as in 2026-11-25, \
          and add 000 to seconds"
     )]
     Milliseconds,
@@ -116,6 +117,7 @@ mod tests {
             "2025-11",
             "2025-11-25T12:00:00 CET",
             "20251125",
+            "202511251200",
             "20251125120000",
             "1764072000",
             "2025-11-25+01:00",
