@@ -57,9 +57,18 @@ impl Backups {
 
     /// Returns true if the backup or the run `id` is intact, and has a format that this program does not know.
     pub async fn is_of_a_later_release(&self, id: &str) -> Result<bool, BackupError> {
+        self.is_unreadable_for(id, BackupError::is_about_format).await
+    }
+
+    /// Returns true if the key file does not fit the backup or the run `id`, which may well be intact.
+    pub async fn needs_other_keys(&self, id: &str) -> Result<bool, BackupError> {
+        self.is_unreadable_for(id, BackupError::is_about_keys).await
+    }
+
+    async fn is_unreadable_for(&self, id: &str, is_reason: fn(&BackupError) -> bool) -> Result<bool, BackupError> {
         for name in [id.to_owned(), marker_of(id)] {
             if let Lookup::Unreadable(problem) = self.look_up(&name).await?
-                && problem.is_about_format()
+                && is_reason(&problem)
             {
                 return Ok(true);
             }

@@ -70,6 +70,8 @@ async fn check_none_is_unreadable(backups: &Backups, ids: &BTreeSet<String>) -> 
     for id in ids {
         let advice = if backups.is_of_a_later_release(id).await? {
             "it is of a later release of Quipu. Prune the store with that release".to_owned()
+        } else if backups.needs_other_keys(id).await? {
+            "it may be intact. Name the key file with which it was written, as --key-file".to_owned()
         } else {
             format!("to delete it, run `quipu backup prune --id {id}`")
         };

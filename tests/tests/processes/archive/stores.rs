@@ -56,6 +56,21 @@ async fn damaged_manifest_blocks_no_other_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn prune_without_the_key_does_not_advise_deleting_a_backup() {
+    let cluster = &Cluster::start(1).await;
+    let store = &cluster.directory().join("store");
+    cluster.create("orders").await;
+    appends(cluster, "orders", "first\n").await;
+    with_keys(cluster, "a", quipu(cluster, store, ["backup", "create"])).succeeds().await;
+    // This object would show at once that a key is missing.
+    fs::remove_file(store.join("backups/identity")).expect("is removed");
+
+    quipu(cluster, store, ["backup", "prune"]).is_refused().await.mentions("it may be intact");
+
+    with_keys(cluster, "a", quipu(cluster, store, ["backup", "verify"])).succeeds().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn empty_mount_point_is_not_taken_for_the_store() {
     let cluster = &Cluster::start(1).await;
     let store = &cluster.directory().join("mount-point");
