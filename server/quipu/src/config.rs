@@ -1,5 +1,6 @@
 //! `quipu config`: checks and shows the configuration of a node without starting it.
 
+use std::error::Error;
 use std::io::Write as _;
 use std::path::PathBuf;
 
@@ -197,9 +198,11 @@ fn check(files: &[PathBuf]) -> Result<(), Failure> {
                 }
                 let missing_note =
                     if missing.is_empty() { String::new() } else { format!("; not set: {}", missing.join(", ")) };
-                writeln!(output, "{}: valid{missing_note}", file.display())?;
                 // This is only a warning, because flags or variables may add the certificates.
-                if let Err(error) = check_as_a_whole(&draft) {
+                let whole = check_as_a_whole(&draft);
+                let verdict = if whole.is_ok() { "valid" } else { "valid only with further settings" };
+                writeln!(output, "{}: {verdict}{missing_note}", file.display())?;
+                if let Err(error) = whole {
                     report(&format!("{}: {error}", file.display()));
                 }
                 // This is only a warning, because the file may be meant for another build.
@@ -241,16 +244,18 @@ fn show(arguments: ShowArguments) -> Result<(), Failure> {
         }
         table.write(&mut output::for_people(), "")?;
     }
-    check_as_a_whole(&draft).map_err(refused)
+    check_as_a_whole(&draft).map_err(|error| Failure::Refused(error.to_string()))
 }
 
 /// Makes the checks of `quipu serve` that need all settings, such as that a node does not listen on a network without
 /// TLS. An incomplete draft passes.
-fn check_as_a_whole(draft: &Draft) -> Result<(), ConfigError> {
+fn check_as_a_whole(draft: &Draft) -> Result<(), Box<dyn Error>> {
     if !draft.missing().is_empty() {
         return Ok(());
     }
-    draft.clone().validate()?.check_exposure()
+    let config = draft.clone().validate()?;
+    config.check_exposure()?;
+    Ok(config.check_listener_security()?)
 }
 
 /// Returns the reason if the store is in a cloud, and this build has no clients for that.

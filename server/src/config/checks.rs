@@ -1,15 +1,15 @@
 //! Checks of a configuration: each value in its range, and no contradictions.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use quipu_objects::{BucketUrl, Location};
 use quipu_protocol::NodeId;
 
 use super::draft::Draft;
 use super::keys::{
-    ADVERTISE, CLUSTER_NAME, CONSOLE_HOSTS, HTTP, JOIN, KAFKA_ADVERTISE, KAFKA_LISTEN, LISTEN, METRICS, NODE_ID,
-    OTLP_ENDPOINT, PEERS, STORE, ZONE,
+    ADVERTISE, CERTS_DIR, CLUSTER_NAME, CONSOLE_HOSTS, HTTP, JOIN, KAFKA_ADVERTISE, KAFKA_LISTEN, LISTEN, METRICS,
+    NODE_ID, OTLP_ENDPOINT, PEERS, STORE, ZONE,
 };
 use super::listeners::{self, ListenerConfig};
 use super::oauth::OauthConfig;
@@ -35,7 +35,8 @@ impl Draft {
         addresses.extend(kafka_listeners.iter().map(|listener| (KAFKA_LISTEN, Some(listener.listen.as_str()))));
         check_listeners(&addresses)?;
         if let Some(endpoint) = &self.otlp_endpoint {
-            check_address(OTLP_ENDPOINT, without_scheme(endpoint), Port::Known)?;
+            check_address(OTLP_ENDPOINT, without_scheme(endpoint), Port::Known)
+                .map_err(|_| ConfigError::bad_url(OTLP_ENDPOINT, endpoint, "host:port, such as 127.0.0.1:4317"))?;
         }
         if let Some(join) = &self.join {
             check_address(JOIN, join, Port::Known)?;
@@ -54,6 +55,13 @@ impl Draft {
         }
         if let Some(address) = &self.store {
             check_store(address)?;
+        }
+        if self.certs_directory.as_ref().is_some_and(|path| path.as_os_str().is_empty()) {
+            return Err(ConfigError::BadValue {
+                key: CERTS_DIR.to_owned(),
+                found: r#""""#.to_owned(),
+                expected: "a directory",
+            });
         }
         OauthConfig::check_values(&self.oauth)
     }
@@ -186,10 +194,12 @@ fn check_label(key: &str, label: &str, max_length: usize, expected: &'static str
 
 fn check_store(address: &str) -> Result<(), ConfigError> {
     let location = Location { address: address.to_owned(), key_file: None };
-    if location.directory().is_some() || BucketUrl::parse(address).is_ok() {
+    let is_directory = location.directory().is_some_and(|path| !path.as_os_str().is_empty());
+    if is_directory || BucketUrl::parse(address).is_ok() {
         return Ok(());
     }
-    let expected = "a directory, or a URL such as s3://bucket/prefix, also with gs:// or az://, and without a login";
+    let expected =
+        "a directory, or a URL such as s3://bucket/prefix, also with gs:// or az://, and without a login or a query";
     Err(ConfigError::bad_url(STORE, address, expected))
 }
 
@@ -344,7 +354,7 @@ enum Port {
 
 fn check_address(key: &str, address: &str, port: Port) -> Result<(), ConfigError> {
     let is_valid = address.rsplit_once(':').is_some_and(|(host, digits)| {
-        let bracketed = host.starts_with('[') && host.ends_with(']');
+        let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).is_some_and(is_ipv6);
         let plain = host.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_'));
         let number = digits.parse::<u16>();
         !host.is_empty() && (bracketed || plain) && number.is_ok_and(|number| number > 0 || port == Port::MayBeZero)
@@ -352,8 +362,13 @@ fn check_address(key: &str, address: &str, port: Port) -> Result<(), ConfigError
     if is_valid {
         return Ok(());
     }
-    let expected = "host:port, such as 127.0.0.1:7001";
-    Err(ConfigError::BadValue { key: key.to_owned(), found: format!("{address:?}"), expected })
+    Err(ConfigError::bad_url(key, address, "host:port, such as 127.0.0.1:7001"))
+}
+
+/// Returns true for an IPv6 address, which may have a zone.
+fn is_ipv6(host: &str) -> bool {
+    let address = host.split_once('%').map_or(host, |(address, _)| address);
+    address.parse::<Ipv6Addr>().is_ok()
 }
 
 /// Checks relations between settings that are each in range.

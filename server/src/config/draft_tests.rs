@@ -52,6 +52,46 @@ fn kafka_advertises_an_address_that_clients_can_reach() {
 }
 
 #[test]
+fn values_with_which_no_node_starts_as_meant_are_refused() {
+    for setting in [
+        "kafka.listen=[127.0.0.1]:1",
+        "telemetry.otlp_endpoint=[host]:1",
+        "archive.store=",
+        "archive.store=file://",
+        "archive.store=s3:bucket",
+        "archive.store=GCS:/bucket",
+        "security.certs_dir=",
+    ] {
+        let (key, _) = setting.split_once('=').expect("has a key");
+        let message = refusal(three_nodes().set_text(setting));
+        assert!(message.starts_with(&format!("{key} = ")), "{setting}: {message}");
+    }
+}
+
+#[test]
+fn refusals_do_not_repeat_the_secrets_in_a_url() {
+    let flags = [
+        "archive.store=az://container/prefix?sig=SECRET",
+        "archive.store=s3://key:123/SECRET@bucket",
+        "telemetry.otlp_endpoint=http://ann:SECRET@host:4317",
+        "telemetry.otlp_endpoint=http://host:4317?token=SECRET",
+        "https://ann:SECRET@host",
+    ];
+    let files = [
+        "join = 'ann:SECRET@host:7001'",
+        "[oauth]\njwks = https://ann:SECRET@host",
+        "[oauth]\njwks = ['https://host?key=SECRET']",
+        "[oauth]\naudience = 'quipu'\nissuer = 'https://host?key=SECRET'",
+    ];
+    let of_flags = flags.map(|flag| three_nodes().set_text(flag));
+    let of_files = files.map(|file| three_nodes().toml(file));
+    for draft in of_flags.into_iter().chain(of_files) {
+        let message = refusal(draft);
+        assert!(message.contains('…') && !message.contains("SECRET"), "{message}");
+    }
+}
+
+#[test]
 fn unknown_keys_are_refused_with_the_nearest_known_one() {
     let check = |text: &str, expect: &str| assert_eq!(refusal(three_nodes().toml(text)), expect, "{text}");
     check("[raft]\nheartbeet_ms = 1", "unknown key \"raft.heartbeet_ms\"; did you mean \"raft.heartbeat_ms\"?");

@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use quipu_protocol::urls::{text_without_secrets, without_secrets};
+
 use super::mapping_rules::RuleError;
 use super::settings::{InvalidNumber, Unit};
 
@@ -18,7 +20,7 @@ pub enum ConfigError {
         source: std::io::Error,
     },
     /// The file is not TOML.
-    #[error("the configuration is not TOML: {0}")]
+    #[error("the configuration is not TOML: {}", text_without_secrets(&.0.to_string()))]
     Syntax(#[from] toml::de::Error),
     /// The key is unknown.
     #[error("unknown key {key:?}{}", nearest.map(|known| format!("; did you mean {known:?}?")).unwrap_or_default())]
@@ -29,7 +31,7 @@ pub enum ConfigError {
         nearest: Option<&'static str>,
     },
     /// The value has another type or form.
-    #[error("{key} = {found}: expected {expected}")]
+    #[error("{key} = {}: expected {expected}", text_without_secrets(found))]
     BadValue {
         /// The key.
         key: String,
@@ -91,7 +93,7 @@ pub enum ConfigError {
         node: quipu_protocol::NodeId,
     },
     /// Two values contradict each other.
-    #[error("{first} contradicts {second}: {relation}")]
+    #[error("{} contradicts {}: {relation}", text_without_secrets(first), text_without_secrets(second))]
     Contradiction {
         /// The first key and its value.
         first: String,
@@ -105,7 +107,7 @@ pub enum ConfigError {
 impl ConfigError {
     /// Returns a [`BadValue`](Self::BadValue) that does not repeat the secrets in `url`.
     pub(super) fn bad_url(key: &str, url: &str, expected: &'static str) -> Self {
-        let found = format!("{:?}", quipu_protocol::urls::without_secrets(url));
+        let found = format!("{:?}", without_secrets(url));
         Self::BadValue { key: key.to_owned(), found, expected }
     }
 }

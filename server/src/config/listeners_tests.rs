@@ -61,6 +61,18 @@ fn listeners_need_distinct_names_and_addresses() {
 }
 
 #[test]
+fn listener_is_checked_against_the_certificates_before_a_start() {
+    let check = |draft: Draft| draft.validate().expect("is valid").check_listener_security();
+    let secured = || node().certs_directory("certs");
+    for listen in ["SSL://a:1", "SASL_SSL://a:1", "SASL_PLAINTEXT://a:1"] {
+        check(node().kafka(listen)).expect_err("it needs certificates");
+        check(secured().kafka(listen)).expect("it has certificates");
+    }
+    check(node().kafka("PLAINTEXT://a:1")).expect("the node has no users");
+    check(secured().kafka("PLAINTEXT://a:1")).expect_err("it names no user");
+}
+
+#[test]
 fn options_that_would_not_hold_are_refused() {
     check_refused("SSL://a:1", "kafka.listeners.ssl.protocol=PLAINTEXT", "after which the listener is named");
     check_refused("SSL://a:1", "kafka.listeners.ssl.anonymous_user=admin", "other than admin");

@@ -108,17 +108,10 @@ pub(crate) fn secure_listener(
     advertised: String,
     secured: Option<&Connections>,
 ) -> Result<KafkaListener, SecurityError> {
-    use SecurityProtocol::{Plaintext, SaslPlaintext, SaslSsl, Ssl};
+    use SecurityProtocol::{Plaintext, SaslPlaintext, SaslSsl};
     let name = config.name.clone();
-    let needs_files = config.has_tls_options() || matches!(config.protocol, Some(Ssl | SaslSsl));
-    let needs_users = config.anonymous_user.is_some() || config.protocol == Some(SaslPlaintext);
     let files = secured.and_then(|connections| connections.files.clone());
-    if (needs_files && files.is_none()) || (needs_users && secured.is_none()) {
-        return Err(SecurityError::ListenerNeedsCertificates(name));
-    }
-    if secured.is_some() && config.protocol == Some(Plaintext) && config.anonymous_user.is_none() {
-        return Err(SecurityError::ListenerNeedsUser(name));
-    }
+    check_listener(config, NodeSecurity { has_users: secured.is_some(), has_files: files.is_some() })?;
 
     let mut tls = None;
     if let Some(files) = files
@@ -133,6 +126,38 @@ pub(crate) fn secure_listener(
         tls = Some(opened.map_err(|source| SecurityError::ListenerCertificates { listener: name, source })?);
     }
     Ok(KafkaListener { config: config.clone(), advertised, is_secured: secured.is_some(), tls })
+}
+
+/// What a node can offer to its listeners.
+#[derive(Clone, Copy)]
+struct NodeSecurity {
+    has_users: bool,
+    /// True if its certificates are files, which a listener can present too.
+    has_files: bool,
+}
+
+/// Fails if the protocol or the options of a listener do not fit the node.
+fn check_listener(config: &ListenerConfig, node: NodeSecurity) -> Result<(), SecurityError> {
+    use SecurityProtocol::{Plaintext, SaslPlaintext, SaslSsl, Ssl};
+    let needs_files = config.has_tls_options() || matches!(config.protocol, Some(Ssl | SaslSsl));
+    let needs_users = config.anonymous_user.is_some() || config.protocol == Some(SaslPlaintext);
+    if (needs_files && !node.has_files) || (needs_users && !node.has_users) {
+        return Err(SecurityError::ListenerNeedsCertificates(config.name.clone()));
+    }
+    if node.has_users && config.protocol == Some(Plaintext) && config.anonymous_user.is_none() {
+        return Err(SecurityError::ListenerNeedsUser(config.name.clone()));
+    }
+    Ok(())
+}
+
+impl ServerConfig {
+    /// Checks that the listeners for Kafka's clients fit a node whose certificates, if it has any, are those in
+    /// `security.certs_dir`. It reads no file.
+    pub fn check_listener_security(&self) -> Result<(), SecurityError> {
+        let has_certificates = self.certs_directory().is_some();
+        let node = NodeSecurity { has_users: has_certificates, has_files: has_certificates };
+        self.kafka_listeners().iter().try_for_each(|listener| check_listener(listener, node))
+    }
 }
 
 /// TLS whose outbound connections obey the access rules: a revoked node gets no more entries.

@@ -59,6 +59,9 @@ pub enum CloudError {
     /// The URL has no valid name of a bucket.
     #[error("expected the name of a bucket after the scheme, as in s3://bucket/prefix")]
     InvalidBucket,
+    /// The URL has a query, such as a signature.
+    #[error("expected no query after the prefix: credentials come from environment variables")]
+    Query,
     /// The client refuses the prefix, or its own configuration.
     #[error(transparent)]
     Client(Box<dyn std::error::Error + Send + Sync>),

@@ -61,6 +61,9 @@ impl<'a> BucketUrl<'a> {
         if bucket.is_empty() || !bucket.chars().all(is_allowed) {
             return Err(CloudError::InvalidBucket);
         }
+        if prefix.contains('?') {
+            return Err(CloudError::Query);
+        }
         Ok(Self { provider, bucket, prefix })
     }
 }
@@ -78,7 +81,9 @@ impl Location {
     /// The store's directory; `None` if the store is in a cloud.
     pub fn directory(&self) -> Option<&Path> {
         let path = self.address.strip_prefix("file://").unwrap_or(&self.address);
-        (!path.contains("://")).then_some(Path::new(path))
+        // `s3:bucket` is a mistyped URL. As a directory, it would keep on one machine what is meant for the cloud.
+        let is_url = path.contains("://") || path.split_once(':').is_some_and(|(start, _)| is_scheme(start));
+        (!is_url).then_some(Path::new(path))
     }
 
     /// Opens the store like [`open`](Self::open), and creates its directory if that is missing, but not the
@@ -111,6 +116,10 @@ impl Location {
         let root = std::path::absolute(directory).map_err(|error| unusable(&error))?;
         Ok(Arc::new(Directory::new(root, environment.clone())))
     }
+}
+
+fn is_scheme(text: &str) -> bool {
+    text.starts_with(char::is_alphabetic) && text.chars().all(char::is_alphanumeric)
 }
 
 fn read_keys(path: &Path) -> Result<Keys, StoreError> {

@@ -75,7 +75,7 @@ impl ChannelOptions {
 /// Creates a gRPC channel to `address` (`host:port`). It connects at its first use, and again after
 /// a failure. Fails if `address` is invalid.
 pub fn channel(environment: &Environment, address: &str, options: ChannelOptions) -> Result<Channel, AddressError> {
-    let uri = uri_of(address).ok_or_else(|| AddressError { address: address.to_owned() })?;
+    let uri = uri_of(address).ok_or_else(|| AddressError { address: crate::urls::without_secrets(address) })?;
     let endpoint = Endpoint::from(uri)
         .connect_timeout(options.connect_timeout)
         .initial_stream_window_size(options.window_bytes)
@@ -159,6 +159,6 @@ pub fn cause_of(status: &Status) -> String {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid address {address:?}: expected host:port, such as 127.0.0.1:7001")]
 pub struct AddressError {
-    /// The text.
+    /// The text, without a login or a query.
     pub address: String,
 }

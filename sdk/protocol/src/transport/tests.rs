@@ -169,10 +169,10 @@ async fn missing_node_is_reported_as_unavailable() {
 
 #[tokio::test]
 async fn invalid_address_is_refused() {
-    for address in
-        ["", "host", "host:", ":1", "host:1/", "host:1/path", "http://host:1", "a@host:1", "host:99999", "a b:1"]
-    {
+    for address in ["", "host", "host:", ":1", "host:1/", "host:1/path", "http://host:1", "host:99999", "a b:1"] {
         let refused = channel(&environment(), address, ChannelOptions::default()).map(drop);
         assert_eq!(refused, Err(AddressError { address: address.to_owned() }));
     }
+    let with_login = channel(&environment(), "ann:secret@host:1", ChannelOptions::default()).map(drop);
+    assert_eq!(with_login, Err(AddressError { address: "…@host:1".to_owned() }));
 }

@@ -14,7 +14,7 @@ use crate::transfer_bar;
 #[derive(Debug, Args)]
 pub(crate) struct StoreArguments {
     /// A directory, or s3://, gs:// or az:// with a bucket and a prefix.
-    #[arg(long, env = "QUIPU_BACKUP_STORE", default_value = "quipu-backups", global = true)]
+    #[arg(long, env = "QUIPU_BACKUP_STORE", hide_env_values = true, default_value = "quipu-backups", global = true)]
     pub(super) store: String,
     /// File with keys, one a line, from `openssl rand -base64 32`. The first one encrypts, and each decrypts.
     #[arg(long, env = "QUIPU_BACKUP_KEY_FILE", value_name = "FILE", global = true)]

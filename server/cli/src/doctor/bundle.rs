@@ -18,10 +18,9 @@ use quipu_admin::doctor::{Finding, Site, Survey, findings};
 use quipu_admin::escape::escaped;
 use quipu_admin::failure::Failure;
 use quipu_admin::utc;
+use quipu_protocol::urls::text_without_secrets;
 use quipu_sdk::{Client, ClusterStatus, Environment, InspectedNode, LogName, LogQuery, NodeStatus, Timestamp};
 use serde_json::{Value, json};
-
-use super::redaction::redact;
 
 /// Directory in the archive that has all its files.
 const DIRECTORY: &str = "quipu-bundle";
@@ -188,7 +187,7 @@ impl<'a> Bundle<'a> {
         }
         text.push_str("These parts could not be fetched:\n\n");
         for line in &self.missing {
-            text.push_str(&format!("  {}\n", escaped(&redact(line))));
+            text.push_str(&format!("  {}\n", escaped(&text_without_secrets(line))));
         }
         text
     }
@@ -276,7 +275,7 @@ fn node_to_json(node: &NodeStatus, inspected: &InspectedNode) -> Value {
 
 fn redact_strings(value: &mut Value) {
     match value {
-        Value::String(text) => *text = redact(text),
+        Value::String(text) => *text = text_without_secrets(text),
         Value::Array(items) => items.iter_mut().for_each(redact_strings),
         Value::Object(fields) => fields.values_mut().for_each(redact_strings),
         Value::Null | Value::Bool(_) | Value::Number(_) => {}

@@ -1,7 +1,6 @@
 //! `quipu doctor`: its flags and its output. The checks are in [`quipu_admin::doctor`].
 
 mod bundle;
-mod redaction;
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};

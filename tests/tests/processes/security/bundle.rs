@@ -60,7 +60,7 @@ async fn bundle_of_a_cluster_without_a_node_has_its_problems_and_no_secret() {
     assert!(bundle.text("findings.json").contains("node 3"));
     assert_eq!(bundle.json("status.json")["nodes"][2]["state"], "down");
     assert_eq!(bundle.json("placement.json")["nodes"][2]["id"], 3);
-    assert_eq!(bundle.json("nodes/1.json")["backups"][0]["store"], "s3://REDACTED@bucket/backups");
+    assert_eq!(bundle.json("nodes/1.json")["backups"][0]["store"], "s3://…@bucket/backups");
     let logs = bundle.json("logs.json");
     assert!(logs["logs"].as_array().expect("a list").iter().any(|log| log["name"] == "orders"), "{logs}");
     assert_eq!(cluster.secrets().search(&bundle.0), [].into());
