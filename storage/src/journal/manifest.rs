@@ -33,7 +33,7 @@
 use quipu_protocol::{ClusterId, Incarnation, NodeId};
 use twox_hash::XxHash3_64;
 
-use super::config::Owner;
+use super::config::{MAX_SEGMENT_BYTES, Owner};
 use super::error::OpenError;
 use super::format::{FIRST_COMMIT, SECTOR, VERSION, field};
 use crate::disk::{Disk, read_whole_file, write_whole_file};
@@ -48,6 +48,11 @@ const MAGIC: &[u8; 8] = b"QUIPUMAN";
 const HEADER_BYTES: usize = 56;
 /// Size of one segment's item in the list.
 const ITEM_BYTES: usize = 56;
+
+/// Bound of a segment's length, far above that of any real one. It keeps sums of lengths from overflowing.
+const MAX_FILE_BYTES: u64 = 4 * MAX_SEGMENT_BYTES;
+/// Bound of the numbers that a journal counts up. It leaves them room to grow.
+const MAX_COUNTER: u64 = u64::MAX / 2;
 
 /// Codes of the kinds of segments.
 const WRITTEN: u64 = 0;
@@ -209,7 +214,8 @@ impl Manifest {
     fn is_consistent(&self) -> bool {
         let ascending = self.segments.is_sorted_by(|one, next| one.id < next.id);
         let numbered = self.segments.last().is_none_or(|last| last.id < self.next_segment);
-        ascending && numbered && self.segments.iter().all(Segment::is_consistent)
+        let is_in_bounds = self.next_segment <= MAX_COUNTER;
+        ascending && numbered && is_in_bounds && self.segments.iter().all(Segment::is_consistent)
     }
 }
 
@@ -272,7 +278,8 @@ impl Segment {
                 self.id > 0 && self.id.is_multiple_of(2) && self.sealed.is_some() && sorting.last_commit < u64::MAX
             }
         };
-        has_space_for_a_commit && has_whole_sectors && has_valid_end && has_valid_kind
+        let is_in_bounds = self.bytes <= MAX_FILE_BYTES && self.epoch <= MAX_COUNTER;
+        has_space_for_a_commit && has_whole_sectors && has_valid_end && has_valid_kind && is_in_bounds
     }
 }
 
@@ -338,6 +345,19 @@ mod tests {
         let mut longer = manifest().encode();
         longer.extend([1; 8]);
         assert!(matches!(decode_as_written(longer), Err(OpenError::LaterRelease { .. })));
+    }
+
+    #[test]
+    fn manifest_with_a_number_that_would_overflow_is_damaged() {
+        let mut long = manifest();
+        long.segments[0].bytes = 1 << 62;
+        let mut reused = manifest();
+        reused.segments[0].epoch = u64::MAX;
+        let numbered = Manifest { next_segment: u64::MAX, ..manifest() };
+
+        for manifest in [long, reused, numbered] {
+            assert!(matches!(Manifest::decode(&manifest.encode()), Err(OpenError::ManifestDamaged { .. })));
+        }
     }
 
     /// Gives `bytes` their length and checksum, as their writer would, and decodes them.

@@ -239,7 +239,7 @@ pub(super) fn read_indexed(row: &[u8]) -> Option<Indexed> {
         nonce: row.u64()?,
         end: row.u64()?,
         sequence: row.u64()?,
-        entry_bytes: row.u64()?,
+        entry_bytes: row.amount()?,
     })
 }
 
