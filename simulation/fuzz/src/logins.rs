@@ -86,7 +86,7 @@ pub fn run(input: &[u8]) {
             6 => assert!(!has_metadata(node, &exchange(plaintext, KAFKA_ADDRESS, bytes).await), "the topics are sent"),
             7 => assert!(!has_metadata(node, &exchange(anonymous, KAFKA_ADDRESS, bytes).await), "the topics are sent"),
             8 => assert!(!has_metadata(node, &log_in_by_sasl(anonymous, bytes).await), "the topics are sent"),
-            _ => refused(&call(anonymous, REDEEM, Request::new(Bytes::copy_from_slice(bytes))).await),
+            _ => redeem(anonymous, bytes).await,
         });
         assert!(access_rules(node) == *rules, "the access rules have changed");
     });
@@ -196,6 +196,15 @@ async fn log_in(client: &Environment, header: &[u8]) {
     let mut request = Request::new(Bytes::from(v1::StatusRequest { addresses_only: true }.encode_to_vec()));
     request.metadata_mut().insert("authorization", header);
     refused(&call(client, STATUS, request).await);
+}
+
+/// The token is in the message, so a node may refuse a field that it does not know before it looks at the token.
+async fn redeem(client: &Environment, message: &[u8]) {
+    let answer = call(client, REDEEM, Request::new(Bytes::copy_from_slice(message))).await;
+    let has_unknown_field = answer.as_ref().is_err_and(|status| status.message().contains("does not know the field"));
+    if !has_unknown_field {
+        refused(&answer);
+    }
 }
 
 async fn call(client: &Environment, path: &'static str, request: Request<Bytes>) -> Result<Bytes, Status> {
