@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use quipu_raft::GroupOptions;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use crate::cluster::{Cluster, batch};
 use crate::stories::story;
@@ -28,9 +28,10 @@ async fn followed_leader(replicas: u64) -> (Cluster, u64) {
 
 /// Returns how long `replica` waits for its majority.
 async fn waiting_time(cluster: &Cluster, replica: u64) -> Duration {
-    let start = Instant::now();
+    let clock = &cluster.node(replica).environment.clock;
+    let start = clock.monotonic();
     cluster.log(replica).group().wait_for_late_majority(PATIENCE).await;
-    start.elapsed()
+    clock.monotonic().saturating_sub(start)
 }
 
 #[tokio::test(start_paused = true)]
