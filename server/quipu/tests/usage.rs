@@ -279,7 +279,10 @@ fn config_check_reports_for_each_file_if_it_is_valid() {
     // Environment variables have no effect.
     let good = quipu_with(&[("QUIPU_WHATEVER", "1")], &["config", "check", whole, &part]);
     assert!(good.status.success(), "{good:?}");
-    assert_eq!(text(&good.stdout), format!("{whole}: valid\n{part}: valid; not set: node_id, peers, data_dir\n"));
+    // The example listens on a network, and names no certificates.
+    let verdicts =
+        format!("{whole}: valid only with further settings\n{part}: valid; not set: node_id, peers, data_dir\n");
+    assert_eq!(text(&good.stdout), verdicts);
 
     let needy = file("needy.toml", "[raft]\nrejoin_after_removal = 1\n[oauth]\nissuer = 'https://example.com'\n");
     let incomplete = quipu(&["config", "check", &needy]);
