@@ -39,6 +39,6 @@ pub mod telemetry;
 pub use metrics::MetricsSnapshot;
 pub use pages::{Forward, Pages, Transport};
 pub use quipu_node::{Completeness, LogCopy, Recovered, RecoveryError, RecoveryMode};
-pub use security::SecurityError;
+pub use security::{SecurityError, check_listener_security};
 pub use server::{Failure, KvFactory, NodeEnvironment, Server, StartError, recover};
 pub use services::{Buffered, Login, Pipeline, Reader, Requests, Sender, Services};

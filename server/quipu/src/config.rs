@@ -255,7 +255,7 @@ fn check_as_a_whole(draft: &Draft) -> Result<(), Box<dyn Error>> {
     }
     let config = draft.clone().validate()?;
     config.check_exposure()?;
-    Ok(config.check_listener_security()?)
+    Ok(quipu_server::check_listener_security(&config)?)
 }
 
 /// Returns the reason if the store is in a cloud, and this build has no clients for that.

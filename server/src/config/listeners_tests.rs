@@ -62,7 +62,7 @@ fn listeners_need_distinct_names_and_addresses() {
 
 #[test]
 fn listener_is_checked_against_the_certificates_before_a_start() {
-    let check = |draft: Draft| draft.validate().expect("is valid").check_listener_security();
+    let check = |draft: Draft| crate::check_listener_security(&draft.validate().expect("is valid"));
     let secured = || node().certs_directory("certs");
     for listen in ["SSL://a:1", "SASL_SSL://a:1", "SASL_PLAINTEXT://a:1"] {
         check(node().kafka(listen)).expect_err("it needs certificates");

@@ -54,7 +54,7 @@ pub(crate) use connections::{Connection, Connections, Port, Registration};
 pub(crate) use gate::Accepted;
 pub(crate) use kafka_listener::KafkaListener;
 pub(crate) use need::Need;
-pub use node_tls::SecurityError;
+pub use node_tls::{SecurityError, check_listener_security};
 pub(crate) use node_tls::{secure, secure_listener};
 pub(crate) use quotas::Traffic;
 pub(crate) use scram::ScramExchange;

@@ -150,14 +150,12 @@ fn check_listener(config: &ListenerConfig, node: NodeSecurity) -> Result<(), Sec
     Ok(())
 }
 
-impl ServerConfig {
-    /// Checks that the listeners for Kafka's clients fit a node whose certificates, if it has any, are those in
-    /// `security.certs_dir`. It reads no file.
-    pub fn check_listener_security(&self) -> Result<(), SecurityError> {
-        let has_certificates = self.certs_directory().is_some();
-        let node = NodeSecurity { has_users: has_certificates, has_files: has_certificates };
-        self.kafka_listeners().iter().try_for_each(|listener| check_listener(listener, node))
-    }
+/// Checks that the listeners for Kafka's clients fit a node whose certificates, if it has any, are those in
+/// `security.certs_dir`. It reads no file.
+pub fn check_listener_security(config: &ServerConfig) -> Result<(), SecurityError> {
+    let has_certificates = config.certs_directory().is_some();
+    let node = NodeSecurity { has_users: has_certificates, has_files: has_certificates };
+    config.kafka_listeners().iter().try_for_each(|listener| check_listener(listener, node))
 }
 
 /// TLS whose outbound connections obey the access rules: a revoked node gets no more entries.
