@@ -128,11 +128,12 @@ pub(crate) fn secure_listener(
     Ok(KafkaListener { config: config.clone(), advertised, is_secured: secured.is_some(), tls })
 }
 
-/// What a node can offer to its listeners.
+/// The parts of a node's security on which its listeners depend.
 #[derive(Clone, Copy)]
 struct NodeSecurity {
+    /// True if the node has certificates, and therefore checks who its clients are.
     has_users: bool,
-    /// True if its certificates are files, which a listener can present too.
+    /// True if those certificates are files. Only then can a listener use them for its own TLS.
     has_files: bool,
 }
 
