@@ -267,11 +267,15 @@ impl Segment {
         })
     }
 
+    /// Returns whether the segment's chain of commits can end at the byte `end`.
+    pub(super) fn can_end_at(&self, end: u64) -> bool {
+        (FIRST_COMMIT..=self.bytes).contains(&end) && end.is_multiple_of(SECTOR)
+    }
+
     fn is_consistent(&self) -> bool {
         let has_space_for_a_commit = self.bytes > FIRST_COMMIT;
         let has_whole_sectors = self.bytes.is_multiple_of(SECTOR);
-        let has_valid_end =
-            self.sealed.is_none_or(|end| (FIRST_COMMIT..=self.bytes).contains(&end) && end.is_multiple_of(SECTOR));
+        let has_valid_end = self.sealed.is_none_or(|end| self.can_end_at(end));
         let has_valid_kind = match self.sorting {
             None => !self.id.is_multiple_of(2),
             Some(sorting) => {

@@ -199,7 +199,8 @@ impl<'a> Replay<'a> {
     fn start(disk: &'a Arc<dyn Disk>, kv: &'a dyn Kv, manifest: &Manifest) -> Result<Self, OpenError> {
         let indexed = index::indexed(kv)?.filter(|indexed| {
             let same = |segment: &Segment| segment.id == indexed.segment && segment.nonce == indexed.nonce;
-            manifest.segments.iter().any(same)
+            // The manifest takes this end over, and would count as damaged with an impossible one.
+            manifest.segments.iter().any(|segment| same(segment) && segment.can_end_at(indexed.end))
         });
         let live_bytes = if indexed.is_some() { LiveBytes::load(kv)? } else { LiveBytes::default() };
         let indexed = indexed.filter(|indexed| !lacks_replacement(manifest, indexed, &live_bytes));

@@ -160,6 +160,31 @@ fn holds_everything(journal: &TestJournal, memory: &Memory) {
 }
 
 #[test]
+fn index_with_an_impossible_end_of_a_segment_is_rebuilt() {
+    /// Key of the row that says how far the journal is indexed, and the place of the segment's end in that row.
+    const INDEXED: &[u8] = b"j";
+    const END: std::ops::Range<usize> = 24..32;
+
+    let memory = Memory::new(3);
+    let (journal, _) = memory.open(tiny(SEGMENT_BYTES));
+    journal.append(key(2), entries(1, 0..4, 700)).wait().unwrap();
+    churn(&journal, 0, 100);
+    drop(journal);
+    let memory = memory.kill(1);
+
+    let mut row = memory.kv.get(Space::Index, INDEXED).unwrap().expect("a segment is indexed").to_vec();
+    row[END].copy_from_slice(&(1_u64 << 62).to_le_bytes());
+    let mut batch = Batch::new();
+    batch.put(Space::Index, Bytes::from_static(INDEXED), Bytes::from(row));
+    memory.kv.write(batch).unwrap();
+
+    let (journal, report) = memory.open(tiny(SEGMENT_BYTES));
+    assert!(report.index_rebuilt);
+    churn(&journal, 100, 300);
+    holds_everything(&journal, &memory);
+}
+
+#[test]
 fn lost_index_is_rebuilt_while_the_journal_is_open() {
     let memory = Memory::new(3);
     let (journal, _) = memory.open(tiny(SEGMENT_BYTES));
