@@ -24,6 +24,7 @@ use std::{fmt, io};
 pub use buffer::{ALIGNMENT, AlignedBuffer};
 pub use memory::MemoryDisk;
 pub(crate) use request::{is_unopened, is_unreadable};
+pub(crate) use system::create_private_directory;
 pub use system::{OpenDiskError, SystemDisk};
 pub use whole_file::{MAX_WHOLE_FILE_BYTES, read_whole_file, write_whole_file};
 

@@ -36,6 +36,8 @@ async fn command_of_the_container_image_starts_a_secured_node() {
     let (listen, http) = (format!("0.0.0.0:{}", ports.first()), format!("0.0.0.0:{}", ports.http(0)));
     let probe = || Command::new(["probe"]).variable("QUIPU_HTTP", &http);
     probe().is_refused().await.complains_of("/healthz");
+    // A volume exists before the node starts, and may be open to all users of the host.
+    std::fs::create_dir(&data).expect("is created");
     let _node = Command::new(["serve", "--make-certs", "--set", "journal.segment_bytes=4194304"])
         .variable("QUIPU_DATA_DIR", data.to_str().expect("a path in UTF-8"))
         .variable("QUIPU_LISTEN", &listen)
@@ -50,6 +52,11 @@ async fn command_of_the_container_image_starts_a_secured_node() {
     scratch.quipu(["log", "create", "orders", &admin]).succeeds().await;
     let anonymous = scratch.quipu(["log", "list", "--timeout=1"]).run().await;
     assert_ne!(anonymous.code(), Some(0), "{anonymous}");
+
+    for name in ["journal", "metadata", "IDENTITY", "LOCK"] {
+        let mode = std::os::unix::fs::MetadataExt::mode(&data.join(name).metadata().expect("exists"));
+        assert_eq!(mode & 0o007, 0, "other users may use {name}, which has the mode {mode:o}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

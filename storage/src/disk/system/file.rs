@@ -16,6 +16,7 @@ use rustix::io::{Errno, retry_on_intr};
 
 use super::super::request::failed;
 use super::super::{ALIGNMENT, Access, AlignedBuffer};
+use super::ownership::FILE_MODE;
 
 /// Logs, once for each data directory, that its file system does not support `O_DIRECT`.
 pub(super) struct DirectIoWarning {
@@ -63,7 +64,9 @@ impl OpenFile {
         access: Access,
         warning: &Arc<DirectIoWarning>,
     ) -> io::Result<Self> {
-        Self::with(File::options().read(true).write(true).create_new(true), path, absolute, access, warning)
+        let mut options = File::options();
+        options.read(true).write(true).create_new(true).mode(FILE_MODE);
+        Self::with(&mut options, path, absolute, access, warning)
     }
 
     fn with(

@@ -8,16 +8,17 @@
 //! ```
 //!
 //! Owns the data directory: a lock file excludes other processes during the value's
-//! lifetime, and no path leads out of the directory.
+//! lifetime, and no path leads out of the directory. Other users of the machine can read nothing that it creates.
 
 mod file;
 mod lanes;
+mod ownership;
 mod removals;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -25,6 +26,8 @@ use parking_lot::{Mutex, RwLock};
 
 use self::file::{DirectIoWarning, OpenFile};
 use self::lanes::{Lanes, Work};
+pub(crate) use self::ownership::create_private_directory;
+use self::ownership::{FILE_MODE, owner_harmed_by_root};
 use self::removals::Removals;
 use super::request::{check_file_path, check_path, check_position, check_read_length, check_rename, failed, invalid};
 use super::{Access, AlignedBuffer, Completion, Disk, FileId, Lane, Operation};
@@ -55,6 +58,7 @@ struct OpenFiles {
 
 /// Error when opening a data directory.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum OpenDiskError {
     /// Another process uses it, or this one opened it before.
     #[error("the data directory {} is in use by {}", root.display(), Holder(*pid))]
@@ -64,7 +68,29 @@ pub enum OpenDiskError {
         /// Id of that process, if the lock file contains it.
         pid: Option<u32>,
     },
-    /// The operating system reported an error.
+    /// This process runs as root, and another user's node has the directory. That node could not open root's files.
+    #[error(
+        "the data directory {} belongs to the user {owner}, who could not use the files that root would write. Run \
+         the command as that user, with `sudo -u '#{owner}'`",
+        root.display()
+    )]
+    OtherOwner {
+        /// The data directory.
+        root: PathBuf,
+        /// Id of the user to whom its files belong.
+        owner: u32,
+    },
+    /// The directory's file system is read-only, at least for this process.
+    #[error(
+        "the data directory {} is on a read-only file system. Under systemd, add it to ReadWritePaths in the unit \
+         (docs/operate/service.md)",
+        root.display()
+    )]
+    ReadOnly {
+        /// The data directory.
+        root: PathBuf,
+    },
+    /// The operating system reported another error.
     #[error("cannot open the data directory {}", root.display())]
     Io {
         /// The data directory.
@@ -90,9 +116,16 @@ impl SystemDisk {
     /// starts the lanes.
     ///
     /// # Errors
-    /// [`OpenDiskError::InUse`] while another process has it.
+    /// [`OpenDiskError::InUse`] while another process has it, and [`OpenDiskError::OtherOwner`] if root opens the
+    /// directory of another user.
     pub fn open(root: &Path) -> Result<Self, OpenDiskError> {
-        let refused = |source| OpenDiskError::Io { root: root.to_owned(), source };
+        let refused = |source: io::Error| match source.kind() {
+            ErrorKind::ReadOnlyFilesystem => OpenDiskError::ReadOnly { root: root.to_owned() },
+            _ => OpenDiskError::Io { root: root.to_owned(), source },
+        };
+        if let Some(owner) = owner_harmed_by_root(&root.join(LOCK_FILE)) {
+            return Err(OpenDiskError::OtherOwner { root: root.to_owned(), owner });
+        }
         create_root(root).map_err(refused)?;
         let lock = match take_lock(root).map_err(refused)? {
             Lock::Taken(lock) => lock,
@@ -320,7 +353,7 @@ impl Drop for HeldLock {
 
 fn take_lock(root: &Path) -> io::Result<Lock> {
     let path = root.join(LOCK_FILE);
-    let mut lock = File::options().create(true).truncate(false).read(true).write(true).open(path)?;
+    let mut lock = File::options().create(true).truncate(false).read(true).write(true).mode(FILE_MODE).open(path)?;
     match lock.try_lock() {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
@@ -357,7 +390,7 @@ fn create_root(root: &Path) -> io::Result<()> {
 /// Creates one directory, if it is not there, and makes its name durable in
 /// any case.
 fn create_directory(path: &Path) -> io::Result<()> {
-    match fs::create_dir(path) {
+    match create_private_directory(path) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists && path.is_dir() => {}
         created => created?,
     }

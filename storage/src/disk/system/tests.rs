@@ -55,6 +55,26 @@ fn second_owner_is_refused_with_the_first_ones_process_id() {
 }
 
 #[test]
+fn root_is_refused_in_the_directory_of_another_user() {
+    const OWNER: u32 = 4711;
+    if !rustix::process::geteuid().is_root() {
+        return;
+    }
+    let directory = on_disk();
+    let lock_file = directory.path().join(LOCK_FILE);
+    // An unused directory may belong to anybody.
+    std::os::unix::fs::chown(directory.path(), Some(OWNER), None).unwrap();
+    drop(open(&directory));
+
+    fs::write(&lock_file, "1\n").unwrap();
+    std::os::unix::fs::chown(&lock_file, Some(OWNER), None).unwrap();
+    let Err(refused) = SystemDisk::open(directory.path()) else { panic!("root has opened the directory") };
+    assert!(matches!(refused, OpenDiskError::OtherOwner { owner: OWNER, .. }), "{refused}");
+    assert!(refused.to_string().contains("sudo -u '#4711'"), "{refused}");
+    assert_eq!(fs::read_to_string(&lock_file).unwrap(), "1\n");
+}
+
+#[test]
 fn data_directory_is_created_with_its_parents() {
     let directory = on_disk();
     let root = directory.path().join("a/b/c");

@@ -161,12 +161,17 @@ impl Lsm {
 /// manifest's number and its checksum.
 fn check_manifest(path: &Path) -> io::Result<()> {
     let current = match fs::read(path.join("current")) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound && !path.exists() => return Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound && has_no_files(path) => return Ok(()),
         current => current?,
     };
     let (number, checksum) = current.split_first_chunk().ok_or(io::ErrorKind::UnexpectedEof)?;
     let manifest = fs::read(path.join(format!("v{}", u64::from_le_bytes(*number))))?;
     verify(&manifest, checksum)
+}
+
+/// Returns true if the directory is missing or empty, as that of a new store is.
+fn has_no_files(path: &Path) -> bool {
+    !path.exists() || fs::read_dir(path).is_ok_and(|mut files| files.next().is_none())
 }
 
 /// Verifies the table of contents at the end of each file. The tree allocates memory by a number in that table

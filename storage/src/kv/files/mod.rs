@@ -18,6 +18,7 @@ use parking_lot::RwLock;
 
 use super::engine::{Engine, Row, failed};
 use super::{Batch, Kv, KvError, Space};
+use crate::disk::create_private_directory;
 
 /// Number of rows between two calls of the progress callback, while all data is read.
 const ROWS_PER_PROGRESS_CALL: usize = 16_384;
@@ -77,7 +78,7 @@ impl<E: Engine> FileKv<E> {
             removed.map_err(failed("remove the files of another engine"))?;
         }
         let counters = E::Counters::default();
-        let engine = open_or_put_aside(path, || E::open(path, &counters))?;
+        let engine = open_or_put_aside(path, || open_privately::<E>(path, &counters))?;
         let status = RwLock::new(Status::Open(engine));
         let needs_reopen = AtomicBool::new(false);
         Ok(Self { path: path.to_owned(), status, counters, needs_reopen, losses: AtomicU64::new(0) })
@@ -132,7 +133,7 @@ impl<E: Engine> FileKv<E> {
         if health == Health::Unreadable {
             put_aside(&self.path).map_err(failed("move its files aside"))?;
         }
-        match open_or_put_aside(&self.path, || E::open(&self.path, &self.counters)) {
+        match open_or_put_aside(&self.path, || open_privately::<E>(&self.path, &self.counters)) {
             Ok(opened) => *status = Status::Open(opened),
             Err(error) => {
                 *status = Status::Down(error.clone());
@@ -145,6 +146,13 @@ impl<E: Engine> FileKv<E> {
         self.needs_reopen.store(false, Ordering::Relaxed);
         Ok(())
     }
+}
+
+/// Opens the engine at `path`. A new directory is closed to other users, which the engines would not see to.
+fn open_privately<E: Engine>(path: &Path, counters: &E::Counters) -> Result<E, KvError> {
+    // The directory usually exists. If it cannot be created, the engine fails too, and reports why.
+    let _ = create_private_directory(path);
+    E::open(path, counters)
 }
 
 /// Opens the store at `path`, or a new one in its place. If neither can be opened, as on
