@@ -45,6 +45,8 @@ pub struct Draft {
     pub(super) zone: Option<String>,
     pub(super) peers: BTreeMap<NodeId, String>,
     pub(super) data_directory: Option<PathBuf>,
+    /// The data directory that a file has named, even if a later layer has replaced it.
+    data_directory_of_file: Option<PathBuf>,
     pub(super) store: Option<String>,
     pub(super) key_file: Option<PathBuf>,
     /// Values of the keys in [`OAUTH`].
@@ -304,7 +306,23 @@ impl Draft {
     #[must_use]
     pub fn data_directory(mut self, path: impl Into<PathBuf>) -> Self {
         self.data_directory = Some(path.into());
+        if matches!(self.layer, Origin::File(_)) {
+            self.data_directory_of_file.clone_from(&self.data_directory);
+        }
         self.note_origin(DATA_DIR)
+    }
+
+    /// A warning if a variable or a flag has replaced the file's data directory by another one. The container image
+    /// has such a variable, so that the data may end up outside the volume that an operator has provided for it.
+    pub fn data_directory_warning(&self) -> Option<String> {
+        let of_file = self.data_directory_of_file.as_ref()?;
+        let used = self.data_directory.as_ref().filter(|used| *used != of_file)?;
+        let origin = self.origin(DATA_DIR);
+        Some(format!(
+            "the data is in {} (source: {origin}), and not in {}, which the configuration file names",
+            used.display(),
+            of_file.display()
+        ))
     }
 
     /// Sets the address through which a new node joins its cluster. Its name may stand for several nodes.

@@ -2,6 +2,7 @@
 
 use super::super::ConfigError;
 use super::super::keys::OTHERS;
+use super::super::origin::Origin;
 use super::super::settings::SETTINGS;
 use super::Draft;
 
@@ -28,6 +29,19 @@ fn flags_override_the_file_and_the_file_overrides_defaults() {
     assert_eq!(config.settings().election_timeout_min_ms, 500, "the default");
     assert_eq!(config.listen(), "0.0.0.0:2");
     assert_eq!(config.advertised(), "a:7001");
+}
+
+#[test]
+fn overriding_the_data_directory_of_a_file_gives_a_warning() {
+    let of_file = || Draft::new().on_layer(Origin::File("quipu.toml".into())).data_directory("/data");
+    let with_variable = |path| of_file().on_layer(Origin::Environment("QUIPU_DATA_DIR".into())).data_directory(path);
+    assert_eq!(of_file().data_directory_warning(), None);
+    assert_eq!(with_variable("/data").data_directory_warning(), None);
+    assert_eq!(Draft::new().data_directory("/a").data_directory("/b").data_directory_warning(), None);
+    assert_eq!(
+        with_variable("/other").data_directory_warning().expect("is overridden"),
+        "the data is in /other (source: QUIPU_DATA_DIR), and not in /data, which the configuration file names"
+    );
 }
 
 #[test]

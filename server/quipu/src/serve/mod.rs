@@ -202,9 +202,12 @@ async fn serve(
     }
 }
 
-/// Logs former settings, and unknown variables that look like settings. Those that Kubernetes sets
-/// are not the operator's mistake: they are logged at a lower level.
+/// Logs what has no effect: a data directory that was overridden, and unknown variables that look like settings.
+/// Those that Kubernetes sets are not the operator's mistake: they are logged at a lower level.
 fn report_ignored(draft: &Draft) {
+    if let Some(warning) = draft.data_directory_warning() {
+        tracing::warn!("{warning}");
+    }
     let (of_kubernetes, unknown): (Vec<_>, Vec<_>) =
         draft.ignored_variables().iter().partition(|variable| variable.is_of_kubernetes);
     for variable in unknown {
