@@ -1,5 +1,6 @@
 # The .deb and the .rpm, for nfpm. packaging/release/assemble sets the variables, and runs nfpm in a directory that has:
 #
+#   book/    the pages and pictures of the book
 #   linux/   the files beside this one
 #   usr/     the programs, man pages, completions, units and documents
 #
@@ -18,7 +19,7 @@ description: |
   Programs append records to named logs, and read them back in the same order.
   An acknowledged record is on the disks of a majority of its replicas. Clients
   use Kafka's protocol, gRPC, or the SDK for Rust.
-  .
+
   This package has the server and command line, quipu, and the standby and WAL
   archive for PostgreSQL, quipu-postgres.
 
@@ -33,6 +34,7 @@ contents:
   - { src: usr/share/fish/vendor_completions.d/quipu.fish, dst: /usr/share/fish/vendor_completions.d/ }
   - { dst: /usr/share/doc/quipu, type: dir }
   - { src: usr/share/doc/quipu/*, dst: /usr/share/doc/quipu/ }
+  - { src: book, dst: /usr/share/doc/quipu/docs, type: tree }
   - { dst: /etc/quipu, type: dir }
   - { src: linux/quipu.toml, dst: /etc/quipu/quipu.toml, type: config|noreplace }
 

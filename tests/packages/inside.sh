@@ -149,6 +149,7 @@ check_life_of_package() {
   check_equal "the node listens only on loopback" "" "$(public_listeners)"
   check "the man page is installed" on_machine test -s /usr/share/man/man1/quipu-serve.1.gz
   check "and that of quipu-postgres" on_machine test -s /usr/share/man/man1/quipu-postgres-receive.1.gz
+  check "the book is installed" on_machine test -s /usr/share/doc/quipu/docs/operate/failures/recover.md
   check "the completions are installed" on_machine test -s /usr/share/bash-completion/completions/quipu
   check_contains "quipu-postgres runs" "$version" "$(on_machine quipu-postgres --version)"
 
@@ -170,7 +171,8 @@ check_life_of_package() {
   check "the removal keeps certificates" on_machine test -e /etc/quipu/certs/tls.key
   check_contains "the removal says where the data is" /var/lib/quipu "$output"
 
-  install_package >/dev/null
+  output=$(install_package)
+  check_contains "a new installation mentions the data" "has the data of a node" "$output"
   on_machine systemctl start quipu
   check_equal "a new installation finds the record" tea "$(on_machine quipu read orders)"
 }

@@ -52,7 +52,7 @@ impl Directory {
                 // A missing root is an error. The store may just not be mounted, so it must neither count as empty
                 // nor be created again.
                 fs::metadata(&root).map_err(|error| io::Error::other(format!("{}: {error}", root.display())))?;
-                job(&root, &root.join(name))
+                job(&root, &root.join(name)).map_err(with_advice)
             });
             done.await.unwrap_or_else(|| Err(ErrorKind::Interrupted.into()))
         })
@@ -116,6 +116,15 @@ fn write_and_rename(file: &mut File, data: &[u8], unfinished: &Path, path: &Path
     }
     file.sync_all()?;
     fs::rename(unfinished, path)
+}
+
+/// Explains the error of a read-only file system, whose usual cause is the protection by systemd.
+fn with_advice(error: io::Error) -> io::Error {
+    if error.kind() != ErrorKind::ReadOnlyFilesystem {
+        return error;
+    }
+    let advice = "Under systemd, add the store to ReadWritePaths in the unit (docs/operate/service.md)";
+    io::Error::new(error.kind(), format!("{error}. {advice}"))
 }
 
 fn sync(directory: &Path) -> io::Result<()> {
