@@ -91,6 +91,10 @@ pub(super) const UNREADABLE: u8 = 0xff;
 /// Offset of a segment's first commit.
 pub(super) const FIRST_COMMIT: u64 = SECTOR;
 
+/// Bound of the numbers that a journal counts up, such as sequences and epochs. No journal reaches it, so a higher
+/// number on a disk is invalid. A valid one can therefore grow without an overflow.
+pub(super) const MAX_COUNTER: u64 = u64::MAX / 2;
+
 /// A commit's header without its directory.
 pub(super) const COMMIT_HEADER: usize = 64;
 
@@ -307,6 +311,11 @@ impl SegmentHeader {
     }
 }
 
+/// Returns `number` if it is within [`MAX_COUNTER`].
+pub(super) fn counter(number: u64) -> Option<u64> {
+    (number <= MAX_COUNTER).then_some(number)
+}
+
 /// A commit's header, without its directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct CommitHeader {
@@ -364,7 +373,7 @@ impl CommitHeader {
             return None;
         }
         Some(Self {
-            sequence: u64(bytes, 16),
+            sequence: counter(u64(bytes, 16))?,
             mark: Position { segment: u64(bytes, 32), byte: u64(bytes, 40) },
             length: u64(bytes, 48),
             frames: u32(bytes, 56),
@@ -465,7 +474,7 @@ impl FrameHeader {
             term: u64(header, 48),
             payload_length: u64(header, 64),
             payload_checksum: u64(header, 72),
-            sequence: u64(header, 80),
+            sequence: counter(u64(header, 80))?,
         };
         (decoded.payload_length <= bytes.len() as u64 && decoded.frame_length() <= bytes.len() as u64)
             .then_some(decoded)
@@ -512,5 +521,22 @@ impl FrameHeader {
         let lengths_agree = !has_entries || described == self.payload_length;
         let is_intact = lengths_agree && payload_checksum(nonce, payload) == self.payload_checksum;
         is_intact.then_some(payload)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commit_with_a_sequence_that_could_overflow_is_invalid() {
+        let decoded_sequence = |sequence| {
+            let mut bytes = vec![0; COMMIT_HEADER];
+            let header = CommitHeader { sequence, mark: Position::default(), length: bytes.len() as u64, frames: 0 };
+            header.encode(7, FIRST_COMMIT, &mut bytes);
+            CommitHeader::decode(7, FIRST_COMMIT, &bytes, SECTOR).map(|header| header.sequence)
+        };
+        assert_eq!(decoded_sequence(MAX_COUNTER), Some(MAX_COUNTER));
+        assert_eq!(decoded_sequence(u64::MAX), None);
     }
 }

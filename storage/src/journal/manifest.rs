@@ -35,7 +35,7 @@ use twox_hash::XxHash3_64;
 
 use super::config::{MAX_SEGMENT_BYTES, Owner};
 use super::error::OpenError;
-use super::format::{FIRST_COMMIT, SECTOR, VERSION, field};
+use super::format::{FIRST_COMMIT, MAX_COUNTER, SECTOR, VERSION, field};
 use crate::disk::{Disk, read_whole_file, write_whole_file};
 
 /// Directory of the journal's files.
@@ -51,8 +51,6 @@ const ITEM_BYTES: usize = 56;
 
 /// Bound of a segment's length, far above that of any real one. It keeps sums of lengths from overflowing.
 const MAX_FILE_BYTES: u64 = 4 * MAX_SEGMENT_BYTES;
-/// Bound of the numbers that a journal counts up. It leaves them room to grow.
-const MAX_COUNTER: u64 = u64::MAX / 2;
 
 /// Codes of the kinds of segments.
 const WRITTEN: u64 = 0;
@@ -279,7 +277,7 @@ impl Segment {
         let has_valid_kind = match self.sorting {
             None => !self.id.is_multiple_of(2),
             Some(sorting) => {
-                self.id > 0 && self.id.is_multiple_of(2) && self.sealed.is_some() && sorting.last_commit < u64::MAX
+                self.id > 0 && self.id.is_multiple_of(2) && self.sealed.is_some() && sorting.last_commit <= MAX_COUNTER
             }
         };
         let is_in_bounds = self.bytes <= MAX_FILE_BYTES && self.epoch <= MAX_COUNTER;
@@ -357,9 +355,11 @@ mod tests {
         long.segments[0].bytes = 1 << 62;
         let mut reused = manifest();
         reused.segments[0].epoch = u64::MAX;
+        let mut sorted = manifest();
+        sorted.segments[1].sorting = Some(Sorting { last_commit: u64::MAX - 1, replaces_source: true });
         let numbered = Manifest { next_segment: u64::MAX, ..manifest() };
 
-        for manifest in [long, reused, numbered] {
+        for manifest in [long, reused, sorted, numbered] {
             assert!(matches!(Manifest::decode(&manifest.encode()), Err(OpenError::ManifestDamaged { .. })));
         }
     }

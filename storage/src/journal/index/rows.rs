@@ -8,7 +8,7 @@ use super::{FileReplica, FrameRef, HardStateSegments, Share, SnapshotRef, Terms,
 use crate::journal::config::MAX_SEGMENT_BYTES;
 use crate::journal::entry::{EntryId, Vote};
 use crate::journal::error::{Damage, DamagedPart};
-use crate::journal::format::Position;
+use crate::journal::format::{MAX_COUNTER, Position, counter};
 
 /// Usage of a segment: bytes of its frames with entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -185,7 +185,11 @@ pub(super) fn usage(usage: SegmentUsage) -> Vec<u8> {
 
 pub(super) fn read_usage(row: &[u8]) -> Option<SegmentUsage> {
     let mut row = Reader(row);
-    Some(SegmentUsage { entry_bytes: row.amount()?, live_bytes: row.amount()?, last_commit: row.u64()? })
+    Some(SegmentUsage {
+        entry_bytes: row.amount()?,
+        live_bytes: row.amount()?,
+        last_commit: row.u64()?.min(MAX_COUNTER),
+    })
 }
 
 pub(super) fn share(share: &Share) -> Vec<u8> {
@@ -238,7 +242,7 @@ pub(super) fn read_indexed(row: &[u8]) -> Option<Indexed> {
         segment: row.u64()?,
         nonce: row.u64()?,
         end: row.u64()?,
-        sequence: row.u64()?,
+        sequence: counter(row.u64()?)?,
         entry_bytes: row.amount()?,
     })
 }
@@ -312,9 +316,17 @@ mod tests {
     fn impossible_numbers_are_brought_into_their_bounds() {
         let huge = read_usage(&[0xff; 24]).expect("it is long enough");
         assert_eq!([huge.entry_bytes, huge.live_bytes], [MAX_SEGMENT_BYTES; 2]);
+        assert_eq!(huge.last_commit, MAX_COUNTER);
         let id = |index| Some(EntryId { term: Term::new(1), index: Index::new(index) });
         let row = replica(&FileReplica { purged: id(9), last: id(5), ..FileReplica::default() });
         assert_eq!(read_replica(&row).and_then(|replica| replica.last), id(9));
+    }
+
+    #[test]
+    fn index_with_a_sequence_that_could_overflow_is_invalid() {
+        let row = |sequence| indexed(&Indexed { segment: 1, nonce: 2, end: 4096, sequence, entry_bytes: 0 });
+        assert!(read_indexed(&row(MAX_COUNTER)).is_some());
+        assert!(read_indexed(&row(u64::MAX)).is_none());
     }
 
     #[test]
