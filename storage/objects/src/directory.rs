@@ -144,6 +144,13 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_a_read_only_file_system_gets_advice() {
+        let message = |kind: ErrorKind| with_advice(kind.into()).to_string();
+        assert!(message(ErrorKind::ReadOnlyFilesystem).contains("ReadWritePaths"));
+        assert!(!message(ErrorKind::StorageFull).contains("ReadWritePaths"));
+    }
+
+    #[test]
     fn object_of_several_steps_is_written_whole() {
         let directory = tempfile::tempdir().unwrap();
         let unfinished = directory.path().join("object~1");
