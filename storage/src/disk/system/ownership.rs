@@ -1,4 +1,4 @@
-//! Who may use the files of a data directory: their owner, and their group as far as the umask allows.
+//! Permissions and ownership of a data directory. Only the owner of its files and their group have access.
 //!
 //! The group is not excluded, because Kubernetes shares a volume through it. All other users are, whatever the umask
 //! says, since containers have a lax one, and their volumes may be directories of the host.
