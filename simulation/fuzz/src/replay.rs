@@ -248,6 +248,12 @@ pub fn seeds() -> Vec<Vec<u8>> {
 mod tests {
     use super::*;
 
+    /// In the image, the index has a purge far beyond the end that later frames give the log.
+    #[test]
+    fn log_that_ends_before_its_purged_entry_causes_no_panic() {
+        run(include_bytes!("../inputs/replay-purge-beyond-the-end.bin"));
+    }
+
     #[test]
     fn seed_decodes_to_the_disk_it_encodes() {
         let (disk, kv) = (Arc::new(MemoryDisk::new(1)), Arc::new(MemoryKv::new()));

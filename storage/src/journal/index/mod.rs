@@ -228,6 +228,14 @@ impl FileReplica {
         true
     }
 
+    /// Establishes `purged <= last`, whatever the disk has delivered. Otherwise a relocated copy of the purge would
+    /// move the end of the log, underneath appends that are already staged.
+    pub(super) fn end_no_earlier_than_purged(&mut self) {
+        if let Some(purged) = self.purged {
+            self.last = self.last.max_by_index(purged);
+        }
+    }
+
     /// The frame in memory that holds `index`.
     pub(super) fn frame_of(&self, index: Index) -> Option<&FrameRef> {
         let after = self.frames.partition_point(|frame| frame.first <= index);

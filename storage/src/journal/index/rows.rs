@@ -139,9 +139,6 @@ pub(super) fn read_replica(row: &[u8]) -> Option<FileReplica> {
     let purged = row.option(Reader::id)?;
     let last = row.option(Reader::id)?;
     let committed = row.option(Reader::id)?;
-    // The log ends no earlier than at the purged entry, as it did when the purge was applied. Otherwise replaying a
-    // relocated copy of the purge would move the end of the log.
-    let last = purged.into_iter().chain(last).max_by_key(|id| id.index);
     let damage = row.option(|row| {
         Some(Damage {
             segment: row.u64()?,
@@ -161,7 +158,7 @@ pub(super) fn read_replica(row: &[u8]) -> Option<FileReplica> {
         HardStateSegments { vote: row.u64()?, purged: row.u64()?, committed: row.u64()?, damage: row.u64()? };
     let anchored = row.u8()? != 0;
     let has_unrepairable = row.u8()? != 0;
-    Some(FileReplica {
+    let mut replica = FileReplica {
         vote,
         purged,
         committed,
@@ -172,7 +169,9 @@ pub(super) fn read_replica(row: &[u8]) -> Option<FileReplica> {
         anchored,
         has_unrepairable,
         ..FileReplica::default()
-    })
+    };
+    replica.end_no_earlier_than_purged();
+    Some(replica)
 }
 
 pub(super) fn usage(usage: SegmentUsage) -> Vec<u8> {

@@ -487,6 +487,7 @@ impl<'a> Replay<'a> {
         if self.unattributed.is_some() {
             self.kv.flush()?;
         }
+        self.replicas.values_mut().for_each(FileReplica::end_no_earlier_than_purged);
         self.report.last_commit = self.sequence.unwrap_or(0);
         Ok(Replayed {
             sequence: self.sequence.map_or(1, |last| last + 1),
