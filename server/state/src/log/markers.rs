@@ -6,7 +6,7 @@ use quipu_protocol::batch::Marker;
 use quipu_protocol::v1::TransactionKey;
 use quipu_raft::types::{BatchOutcome, CommandOutcome};
 
-use super::{AppendConditions, AppendError, Appended, CommandError, Inner, LogReplica, queue};
+use super::{AppendConditions, AppendError, Appended, CommandError, Inner, LogReplica, append_queue};
 use crate::participant::Decision;
 
 impl LogReplica {
@@ -44,6 +44,6 @@ impl LogReplica {
         let entry = stored::AppendBatches { batches: vec![marker], conditions, ..Default::default() };
         let (mut batches, _): (Vec<BatchOutcome>, Vec<CommandOutcome>) =
             group.outcome_of(commands.now(Command::Append(entry))).await.map_err(CommandError::from)?;
-        queue::result_of(batches.pop().expect("each batch of an entry has an outcome"), None)
+        append_queue::result_of(batches.pop().expect("each batch of an entry has an outcome"), None)
     }
 }

@@ -11,6 +11,7 @@
 
 mod aborted;
 mod activity;
+mod append_queue;
 mod archive;
 mod archived;
 mod checkpoint_requests;
@@ -29,7 +30,6 @@ mod offsets;
 mod pins;
 mod placing;
 mod producers;
-mod queue;
 mod read;
 mod retention;
 mod rewrites;
@@ -66,6 +66,8 @@ use crate::rounds::{Purpose, Round};
 pub use quipu_raft::types::{Cursor, CursorHold, Hold, HoldState};
 
 pub use activity::{Activity, KeepAwake};
+pub use append_queue::QueueFootprint;
+pub use append_queue::{AppendConditions, EXTRA_PATIENCE, LogOptions, Timestamps};
 pub use archive::Archive;
 pub use archived::ArchiveAccess;
 pub use archived::ExtentSource;
@@ -87,8 +89,6 @@ pub use producers::{
     MAX_PRODUCER_SLOTS, Newcomers, PRODUCER_EXPIRY_MS, ProducerState, REMEMBERED_APPENDS, allocated_at,
     next_producer_id,
 };
-pub use queue::QueueFootprint;
-pub use queue::{AppendConditions, EXTRA_PATIENCE, LogOptions, Timestamps};
 pub use read::ReadResult;
 pub use seek::SeekResult;
 pub use settings::{BatchRefusal, check_batch, limits_timestamps};
@@ -188,7 +188,7 @@ impl WeakReplica {
 
 struct Inner {
     group: Group<LogMachine>,
-    queue: Arc<queue::AppendQueue>,
+    queue: Arc<append_queue::AppendQueue>,
     view: LogView,
     activity: Activity,
     environment: Environment,
@@ -231,9 +231,9 @@ impl LogReplica {
             archives: log.archives.clone(),
         };
         let commands = Commands::new(clock, log.level.clone(), log.issued_producers.clone());
-        let queue = Arc::new(queue::AppendQueue::new(log));
+        let queue = Arc::new(append_queue::AppendQueue::new(log));
         let traces = Traces::of(key, environment);
-        let proposer = queue::Proposer {
+        let proposer = append_queue::Proposer {
             queue: Arc::clone(&queue),
             group: group.clone(),
             journal,
@@ -338,7 +338,7 @@ impl LogReplica {
 
     /// The error for appends, if this replica leads and a disk that it needs is nearly full.
     pub fn space_shortage(&self) -> Option<CommandError> {
-        queue::space_shortage(&self.inner.group, &self.journal, self.inner.queue.options())
+        append_queue::space_shortage(&self.inner.group, &self.journal, self.inner.queue.options())
     }
 
     /// Current size of the append queue, and the options that bound it.

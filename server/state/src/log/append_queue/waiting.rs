@@ -181,7 +181,7 @@ mod tests {
     use quipu_formats::stored::cursor_command::Action;
 
     use super::*;
-    use crate::log::queue::LogOptions;
+    use crate::log::append_queue::LogOptions;
 
     const NOW: Duration = Duration::from_secs(100);
     const SECOND: Duration = Duration::from_secs(1);
