@@ -44,7 +44,7 @@ pub use peers::{Outage, Reliability};
 pub use rate_limiter::RateLimiter;
 pub use types::{
     Acquired, BatchOutcome, CheckpointRefusal, Command, CommandOutcome, CursorAnswer, EpochMismatch, LogReply, Member,
-    Trimmed, TypeConfig,
+    QueueRefusal, Trimmed, TypeConfig,
 };
 
 /// Directives of a log filter that turn off two modules of openraft. They log an error for each

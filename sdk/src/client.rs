@@ -20,8 +20,9 @@ use crate::{
     AlterLogError, AlteredLog, Barrier, ClientConfig, ClusterStatus, ConfigError, Consistency, CreateLogError,
     CreatedLog, Cursor, CursorDescription, CursorError, DeleteLogError, Founding, GroupDescription, GroupError,
     GroupSummary, LocalOffsets, LogAlteration, LogConfig, LogDescription, LogError, LogFilterChange, LogRef,
-    LogSummary, Logs, OffsetAt, PlacementError, Position, Positions, Producer, ProducerConfig, ReadError, ReadFrom,
-    Reader, ReaderConfig, ReaderGroup, RequestError, Staleness, cursors, groups,
+    LogSummary, Logs, OffsetAt, PlacementError, Position, Positions, Producer, ProducerConfig, Queue, QueueDescription,
+    QueueError, QueueName, ReadError, ReadFrom, Reader, ReaderConfig, ReaderGroup, RequestError, Staleness, cursors,
+    groups, queues,
 };
 
 /// Client of a cluster, which it reaches through any of the nodes. Cheap to clone. Clones share
@@ -303,6 +304,17 @@ impl Client {
         prefix: &str,
     ) -> Result<Vec<CursorDescription>, CursorError> {
         cursors::list(&self.cluster, log.into(), prefix).await
+    }
+
+    /// Returns a handle to a work queue of a log. This sends no request. [`Queue`] has an example.
+    pub fn queue<'a>(&self, log: impl Into<LogRef<'a>>, name: &QueueName) -> Queue {
+        Queue::new(Arc::clone(&self.cluster), log.into(), name.clone())
+    }
+
+    /// Describes the work queues of a log, sorted by name. Includes everything that was acknowledged before.
+    pub async fn queues(&self, log: impl Into<LogRef<'_>>) -> Result<Vec<QueueDescription>, QueueError> {
+        let (_, descriptions) = queues::list(&self.cluster, log.into()).await?;
+        Ok(descriptions)
     }
 
     /// Creates a producer for a log. If the log does not exist, the first append fails. Unless the

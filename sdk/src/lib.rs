@@ -76,6 +76,7 @@ mod options;
 mod partitioner;
 mod placement;
 mod producer;
+mod queues;
 mod quotas;
 mod reader;
 mod replica;
@@ -111,8 +112,8 @@ pub use election::{WriterLease, WriterState, WriterWatch};
 pub use errors::{
     AccessError, AlterLogError, AppendError, CheckpointError, ClientError, ClusterMismatch, CreateLogError,
     CursorError, DeleteLogError, Denial, Divergence, FailedAttempt, GroupError, LogError, Lost, PlacementError,
-    PositionError, ProposeError, ReadError, ReplicaError, RequestError, ResyncError, SendError, StateDivergence,
-    TopicError, TransactionError, TrimError, UpgradeError, WriterError,
+    PositionError, ProposeError, QueueError, ReadError, ReplicaError, RequestError, ResyncError, RetryError, SendError,
+    StateDivergence, TopicError, TransactionError, TrimError, UpgradeError, WriterError,
 };
 pub use groups::{
     Committed, GroupConfig, GroupDescription, GroupMember, GroupReader, GroupRecords, GroupSummary, LogAssignment,
@@ -141,6 +142,10 @@ pub use nodes::{
 pub use partitioner::partition_for_key;
 pub use placement::{DiskLoss, Placement, PlacementDescription, StopCheck};
 pub use producer::{Append, Delivery, Producer, TopicProducer};
+pub use queues::{
+    Confirmation, Job, Queue, QueueConfig, QueueDescription, QueueStart, QueueTotals, RetriedDeadLetters, Worker,
+    WorkerConfig,
+};
 pub use quotas::Quotas;
 pub use reader::{ReadRecord, Reader};
 pub use replica::{
@@ -174,6 +179,7 @@ pub use quipu_protocol::access::{ScramCredential, ScramHash, Token};
 pub use quipu_protocol::batch::{BatchError, Codecs, Compression, Header, Record, RecordFault, UnknownCompression};
 pub use quipu_protocol::chunk_list::ChunkSize;
 pub use quipu_protocol::environment::{self, Environment, StateProblem, StateStatus};
+pub use quipu_protocol::queues::headers as queue_headers;
 pub use quipu_protocol::trace::{TraceContext, TraceContextError};
 pub use quipu_protocol::transport::AddressError;
 pub use quipu_protocol::units;
@@ -181,7 +187,7 @@ pub use quipu_protocol::{
     BadSetting, ByteCount, Checkpoint, CheckpointId, CleanupPolicy, ClusterId, ClusterLevel, ConsumerGroupId,
     CursorName, CursorRefusal, Digest, DigestError, DiskHold, DiskUsage, Generation, KEPT_CHECKPOINTS, LogId, LogName,
     LogPattern, LogUnit, MemberId, NameError, NodeId, Offset, OffsetRange, ParseSettingError, Position, ProducerEpoch,
-    ProducerId, ReaderGroupName, ReplicaId, ReservedName, Resolution, RetentionDelay, Sequence, SessionName,
+    ProducerId, QueueName, ReaderGroupName, ReplicaId, ReservedName, Resolution, RetentionDelay, Sequence, SessionName,
     SupportedLevels, Term, TimeSpan, Timestamp, TopicName, TransactionalId, UnsupportedLevel, UserName, WriterEpoch,
     Writers,
 };

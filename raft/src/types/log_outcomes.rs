@@ -7,6 +7,8 @@ use quipu_protocol::{
 };
 use quipu_storage::chunks::PinId;
 
+use super::queue_outcomes::{QueueAnswer, QueueRefusal};
+
 pub use quipu_formats::stored::HoldState;
 
 /// Outcome of a cursor command that was proposed together with others.
@@ -24,6 +26,8 @@ pub enum CursorAnswer {
         /// True if the cursor existed before.
         existed: bool,
     },
+    /// Outcome of a command to the cursor's queue.
+    Queue(Result<QueueAnswer, QueueRefusal>),
 }
 
 /// Result of a trim.

@@ -22,6 +22,7 @@ mod append_answer;
 pub mod coordinator_outcomes;
 pub mod entry;
 mod log_outcomes;
+mod queue_outcomes;
 mod volume;
 
 use std::any::Any;
@@ -39,6 +40,7 @@ pub use log_outcomes::{
     Acquired, BatchOutcome, CheckpointAnswer, CheckpointRefusal, CommandOutcome, Cursor, CursorAnswer, CursorHold,
     EpochMismatch, Hold, HoldState, ImportRefusal, LogReply, RewriteId, RewriteRefusal, Trimmed,
 };
+pub use queue_outcomes::{LockedOffset, QueueAnswer, QueueRefusal, Worked};
 pub use volume::Volume;
 
 openraft::declare_raft_types!(

@@ -15,7 +15,7 @@ use std::fmt;
 use crate::v1;
 
 /// For each level from 1 on, the first release that supports it.
-const FIRST_RELEASES: [&str; 1] = ["0.1.0"];
+const FIRST_RELEASES: [&str; 2] = ["0.1.0", "0.2.0"];
 
 /// A level that exists only in tests. It stands for that of the next release.
 pub const TEST_LEVEL: ClusterLevel = ClusterLevel(ClusterLevel::LATEST.0 + 1);
@@ -37,8 +37,11 @@ impl ClusterLevel {
     /// The level of the first release.
     pub const FIRST: Self = Self(1);
 
+    /// The level that brings work queues.
+    pub const QUEUES: Self = Self(2);
+
     /// The highest level of this release.
-    pub const LATEST: Self = Self(1);
+    pub const LATEST: Self = Self(2);
 
     /// Wraps a number from the network, a disk or a command line. A field that is not set has the value 0, which
     /// stands for the first level.

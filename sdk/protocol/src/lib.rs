@@ -28,6 +28,7 @@ mod node_address;
 mod offset;
 mod outcomes;
 pub mod placement_policy;
+pub mod queues;
 mod read_response;
 pub mod refusals;
 mod sessions;
@@ -51,7 +52,7 @@ pub use log_config::{
 };
 pub use log_pattern::LogPattern;
 pub use names::{
-    ConsumerGroupId, CursorName, LogName, NameError, ReaderGroupName, ReservedName, SessionName, TopicName,
+    ConsumerGroupId, CursorName, LogName, NameError, QueueName, ReaderGroupName, ReservedName, SessionName, TopicName,
     TransactionalId, UserName,
 };
 pub use node_address::NodeAddress;

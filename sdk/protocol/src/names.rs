@@ -7,6 +7,7 @@
 //! | [`TopicName`] | 1 to 249 | `A-Z a-z 0-9 . _ -` |
 //! | [`ConsumerGroupId`], [`TransactionalId`] | 1 to 1,024 | any |
 //! | [`CursorName`] | 1 to 255 | any but control characters |
+//! | [`QueueName`] | 1 to 240 | any but control characters |
 //! | [`SessionName`] | 1 to 255 | any but control characters |
 //! | [`UserName`] | 1 to 255 | printable ASCII, and the letters and digits of all scripts |
 
@@ -91,6 +92,48 @@ name! {
 impl CursorName {
     /// Prefix of the cursors that the replicas of a state machine use to report to each other.
     pub const STATE_REPORTS: &str = "state/";
+
+    /// Prefix of the cursors that are the positions of queues.
+    pub const QUEUES: &str = "queue/";
+
+    /// Prefix of the cursors that say up to where the dead letters of a queue were sent back to it.
+    pub const RETRIED: &str = "retried/";
+
+    /// Prefix of the cursors in which a dead-letter log counts the dead letters of each queue.
+    pub const DEAD_LETTERS: &str = "dead-letters/";
+}
+
+name! {
+    /// Name of a work queue in its log. It is shorter than a [`CursorName`], because the names of the queue's cursors
+    /// contain it.
+    QueueName: "a queue's name", 240, "has no control characters", |character| !character.is_control()
+}
+
+impl QueueName {
+    /// Prefix of the queues of Kafka's share groups. The id of the group follows it.
+    pub const SHARE_GROUPS: &str = "share/";
+
+    /// Returns the name of the cursor that is the queue's position.
+    pub fn cursor(&self) -> CursorName {
+        CursorName(format!("{}{self}", CursorName::QUEUES))
+    }
+
+    /// Returns the name of the cursor that says up to where the queue's dead letters were sent back.
+    pub fn retry_cursor(&self) -> CursorName {
+        CursorName(format!("{}{self}", CursorName::RETRIED))
+    }
+
+    /// Returns the id of the share group that the queue belongs to, if it belongs to one.
+    pub fn share_group(&self) -> Option<ConsumerGroupId> {
+        self.0.strip_prefix(Self::SHARE_GROUPS)?.parse().ok()
+    }
+}
+
+/// The name `default`, for the only queue of a log.
+impl Default for QueueName {
+    fn default() -> Self {
+        Self("default".to_owned())
+    }
 }
 
 name! {

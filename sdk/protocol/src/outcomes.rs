@@ -65,6 +65,9 @@ pub enum CursorRefusal {
     /// A cursor with an active hold cannot be deleted.
     #[error("it holds records: release its hold first")]
     Holds,
+    /// The cursor is the position of a queue.
+    #[error("it is the position of a queue: use `quipu queue seek` or `quipu queue delete`")]
+    OfQueue,
 }
 
 impl v1::CursorRefused {
@@ -82,6 +85,7 @@ impl v1::CursorRefused {
             Reason::HoldOfOtherLog(_) => CursorRefusal::HoldOfOtherLog,
             Reason::TooManyHolds(v1::TooManyHolds { limit }) => CursorRefusal::TooManyHolds { limit },
             Reason::Holds(_) => CursorRefusal::Holds,
+            Reason::OfQueue(_) => CursorRefusal::OfQueue,
         })
     }
 }
@@ -104,6 +108,7 @@ impl v1::Error {
             CursorRefusal::HoldOfOtherLog => Reason::HoldOfOtherLog(v1::HoldOfOtherLog {}),
             CursorRefusal::TooManyHolds { limit } => Reason::TooManyHolds(v1::TooManyHolds { limit }),
             CursorRefusal::Holds => Reason::Holds(v1::CursorHolds {}),
+            CursorRefusal::OfQueue => Reason::OfQueue(v1::CursorOfQueue {}),
         };
         Self::cursor_refused(cursor, reason)
     }

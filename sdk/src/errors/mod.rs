@@ -11,6 +11,7 @@ mod groups;
 mod logs;
 mod operation;
 mod placement;
+mod queues;
 mod read;
 mod refusal;
 mod replica;
@@ -26,6 +27,7 @@ pub use cursors::CursorError;
 pub use groups::{GroupError, PositionError};
 pub use logs::{AlterLogError, CreateLogError, DeleteLogError, LogError, TrimError, WriterError};
 pub use placement::PlacementError;
+pub use queues::{QueueError, RetryError};
 pub use read::{Divergence, ReadError};
 pub(crate) use refusal::{CallError, Refusal};
 pub use replica::{Lost, ProposeError, ReplicaError, StateDivergence};
@@ -99,6 +101,8 @@ client_errors! {
     PlacementError,
     PositionError,
     ProposeError,
+    QueueError,
+    RetryError,
     ReadError,
     ReplicaError,
     RequestError,

@@ -46,6 +46,7 @@ mod node;
 mod partitions;
 mod policy;
 mod profile;
+mod queue;
 mod read;
 mod rebalance;
 mod record;
@@ -95,6 +96,8 @@ enum Command {
     Tail(tail::TailArguments),
     #[command(subcommand)]
     Cursor(cursor::CursorCommand),
+    #[command(subcommand)]
+    Queue(queue::QueueCommand),
     #[command(subcommand)]
     Checkpoint(checkpoint::CheckpointCommand),
     Resync(resync::ResyncArguments),
@@ -184,6 +187,10 @@ impl ClientCommand {
             Command::Transaction(command) => command.run(&client()?).await,
             Command::State(command) => command.run(&client()?, environment.clock.wall()).await,
             Command::Cursor(command) => command.run(&client()?).await,
+            Command::Queue(command @ queue::QueueCommand::Work(_)) => {
+                command.run(&connection.following_client(environment)?, environment).await
+            }
+            Command::Queue(command) => command.run(&client()?, environment).await,
             Command::Checkpoint(command) => command.run(&client()?).await,
             Command::Resync(arguments) if arguments.follow => {
                 resync::run(arguments, &connection.following_client(environment)?, environment).await

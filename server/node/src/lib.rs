@@ -22,6 +22,7 @@
 //! | `leaders` | the search for the leader of a log or a coordinator, anywhere in the cluster |
 //! | `reports` | the status of the node, its logs and its cluster |
 //! | `transactions` | calls between coordinators and participants; markers and timeouts |
+//! | `dead_letters` | the way of dead letters from the leader of a queue to that of their log |
 //! | `members` | nodes that join, and replacements of disks and replicas |
 //! | `placement` | drains and removals of nodes, moves of replicas, and elections of preferred leaders |
 //! | `repair` | damaged replicas |
@@ -38,6 +39,7 @@ mod chunks;
 mod comparisons;
 mod config;
 mod context;
+mod dead_letters;
 mod errors;
 mod facade;
 mod leaders;

@@ -59,6 +59,7 @@ If you know Kafka:
   log       a partition. A topic is a set of logs, such as orders/0 and orders/1
   append    produce
   cursor    a committed offset, stored in the log itself
+  queue     a share group on one partition
   trim      delete records
   access    ACLs
 

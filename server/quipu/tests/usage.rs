@@ -49,6 +49,7 @@ fn help_describes_every_command() {
         "append",
         "read",
         "tail",
+        "queue",
         "status",
         "top",
         "log-level",

@@ -100,6 +100,28 @@ calls! { v1::consumer_groups_server::ConsumerGroups {
 } }
 
 calls! {
+    v1::queues_server::Queues {
+        create_queue(v1::CreateQueueRequest) -> v1::QueueChanged;
+        alter_queue(v1::AlterQueueRequest) -> v1::QueueChanged;
+        seek_queue(v1::SeekQueueRequest) -> v1::QueueChanged;
+        delete_queue(v1::DeleteQueueRequest) -> v1::QueueChanged;
+        list_queues(v1::ListQueuesRequest) -> v1::ListQueuesResponse;
+    } {
+        async fn receive(&self, request: Request<v1::ReceiveRequest>) -> Answer<v1::Jobs> {
+            let queue = read_body::send_queue(&self.0, &request)?;
+            let jobs = self.0.receive(sender(&request)?, request.into_inner()).await?;
+            Ok(read_body::response(v1::Jobs::default(), queue, stream::iter([Ok(jobs)])))
+        }
+
+        async fn acknowledge(&self, request: Request<v1::AcknowledgeRequest>) -> Answer<v1::AcknowledgeResponse> {
+            let queue = read_body::send_queue(&self.0, &request)?;
+            let answer = self.0.acknowledge(sender(&request)?, request.into_inner()).await?;
+            Ok(read_body::response(v1::AcknowledgeResponse::default(), queue, stream::iter([Ok(answer)])))
+        }
+    }
+}
+
+calls! {
     v1::cursors_server::Cursors {
         commit_cursor(v1::CommitCursorRequest) -> v1::CommitCursorResponse;
         claim_cursor(v1::ClaimCursorRequest) -> v1::ClaimCursorResponse;

@@ -38,6 +38,7 @@ use quipu_protocol::v1::cursors_server::CursorsServer;
 use quipu_protocol::v1::inspection_server::InspectionServer;
 use quipu_protocol::v1::operator_server::OperatorServer;
 use quipu_protocol::v1::placement_server::PlacementServer;
+use quipu_protocol::v1::queues_server::QueuesServer;
 use quipu_protocol::v1::reader_groups_server::ReaderGroupsServer;
 use quipu_protocol::v1::records_server::RecordsServer;
 use quipu_protocol::v1::resync_server::ResyncServer;
@@ -71,7 +72,7 @@ use crate::services::read_ahead::ReadAheadSlots;
 use crate::services::read_buffers::ReadBuffers;
 use crate::services::resync::ResyncSessions;
 use crate::services::windows::Windows;
-use crate::services::{Metrics, RefusedTopics, Services, Shared};
+use crate::services::{Metrics, RefusedTopics, Services, Shared, WorkerLines};
 use crate::telemetry::LogFilter;
 
 /// Interval between probes of an idle connection. The connection is closed if a probe is not
@@ -242,6 +243,7 @@ impl Server {
             warnings: Warnings::new(Arc::clone(&environment.clock)).into(),
             fetch_ahead: ReadAheadSlots::new(Arc::clone(&environment.clock)),
             read_buffers: ReadBuffers::new(Arc::clone(&environment.clock), settings.read_buffer_bytes),
+            worker_lines: WorkerLines::default(),
             refused_topics: RefusedTopics::new(Arc::clone(&environment.clock)),
             resync_sessions: ResyncSessions::default(),
             catalog_refreshes: Default::default(),
@@ -288,6 +290,7 @@ impl Server {
             .add_service(ConsumerGroupsServer::new(grpc.clone()))
             .add_service(TransactionsServer::new(grpc.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES))
             .add_service(CursorsServer::new(grpc.clone()))
+            .add_service(QueuesServer::new(grpc.clone()))
             .add_service(CheckpointsServer::new(grpc.clone()))
             .add_service(BackupsServer::new(grpc.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES))
             .add_service(TiersServer::new(grpc.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES))
@@ -299,7 +302,8 @@ impl Server {
                 (shared.settings.reflection == 1)
                     .then(|| reflection::service().max_decoding_message_size(MAX_NAME_MESSAGE_BYTES)),
             )
-            .add_service(shared.node.peers_service())
+            // A dead letter may be as large as a batch.
+            .add_service(shared.node.peers_service().max_decoding_message_size(MAX_MESSAGE_BYTES))
             .serve_with_incoming_shutdown(connections, shared.shutdown.clone().cancelled_owned());
         let serving: BoxFuture<'static, ()> = Box::pin(async move {
             if let Err(error) = serving.await {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quipu_node::{ArchiveOptions, BootstrapOptions, NodeConfig, SleepOptions, StorageOptions};
 use quipu_raft::GroupOptions;
-use quipu_state::LogOptions;
+use quipu_state::{JobPages, LogOptions};
 use quipu_storage::journal::JournalConfig;
 
 use crate::config::{ServerConfig, Settings};
@@ -74,11 +74,18 @@ fn group_options(settings: &Settings) -> GroupOptions {
 }
 
 fn log_options(settings: &Settings) -> LogOptions {
+    /// The decoded records of queues may take this fraction of the memory for readers, in addition to it.
+    const READ_BUFFERS_PER_JOB_PAGES: u64 = 8;
+    let in_memory = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
     LogOptions {
         append_queue_bytes: settings.append_queue_bytes,
         staged_bytes: settings.staged_bytes,
         max_batch_bytes: settings.largest_max_batch_bytes,
         cursor_commit_interval: Duration::from_millis(settings.cursor_commit_interval_ms),
+        job_pages: JobPages::new(
+            in_memory(settings.read_buffer_bytes / READ_BUFFERS_PER_JOB_PAGES),
+            in_memory(settings.max_decompressed_bytes),
+        ),
         ..LogOptions::default()
     }
 }

@@ -12,7 +12,7 @@ use quipu_protocol::{LogId, LogPattern, Offset, Timestamp, UserName, v1};
 use super::directory::Directory;
 use super::log::Log;
 use super::permit::{LogRef, Permit};
-use super::upgrades::decode_saved_state;
+use super::upgrades::{decode_saved_state, require_level};
 use super::{consumer_groups, error_mapping};
 use crate::security::Need;
 
@@ -200,11 +200,17 @@ pub(super) async fn import_log(
     super::check_length("state", request.encoded_len(), 0..=MAX_STATE_BYTES)?;
     let Restoring { log, restored_by, numbered_after } = Restoring::open(permit, request.log_id).await?;
     let v1::ImportLogRequest { state, cursor_logs, omitted_cursors, owner, .. } = request;
-    decode_saved_state::<stored::LogState>(permit, state.clone())?;
+    let saved = decode_saved_state::<stored::LogState>(permit, state.clone())?;
+    let has_queues = saved.cursors.iter().any(|cursor| cursor.queue.is_some());
+    if has_queues {
+        require_level(permit, "queues", quipu_protocol::ClusterLevel::QUEUES).await?;
+    }
+    // Without queues the field stays empty, because a lower level does not have it.
+    let user = if has_queues { log.user_name() } else { String::new() };
     if let Some(owner) = super::parse_optional::<UserName>("owner", &owner)? {
         permit.node().set_owner(log.id(), &owner).await.map_err(error_mapping::of_catalog)?;
     }
-    let import = stored::ImportLog { restored_by, numbered_after, state, cursor_logs, omitted_cursors };
+    let import = stored::ImportLog { restored_by, numbered_after, state, cursor_logs, omitted_cursors, user };
     let outcome = log.replica()?.import(import).await.map_err(|error| log.refused(error))?;
     outcome.map_err(|reason| v1::Error::invalid_argument("state", reason))?;
     Ok(v1::ImportLogResponse {})

@@ -43,7 +43,7 @@ pub(super) async fn claim_cursor(
     let claim = CursorAction::Claim(stored::ClaimCursor { generation: request.generation });
     let cursor = match log.run_cursor(&name, claim).await? {
         CursorAnswer::Claimed(cursor) => Some(message(name.as_str(), &cursor, cursor.committed_at)),
-        CursorAnswer::Committed | CursorAnswer::Deleted { .. } => None,
+        CursorAnswer::Committed | CursorAnswer::Deleted { .. } | CursorAnswer::Queue(_) => None,
     };
     Ok(v1::ClaimCursorResponse { cursor, log_id: log.id().get() })
 }
@@ -110,7 +110,7 @@ pub(super) async fn release_hold(
     Ok(v1::ReleaseHoldResponse { released, log_id: log.id().get() })
 }
 
-/// Requires `append` or `checkpoint` if `cursor` is a state report.
+/// Requires `append` or `checkpoint` if `cursor` is a state report, and `append` if it counts dead letters.
 ///
 /// A state report is a cursor in which an application's replica publishes its progress. It decides when replicas are
 /// ready and when they write checkpoints, so a user who may only read must not change it.
@@ -118,6 +118,9 @@ async fn authorize_change(permit: &Permit, cursor: &CursorName) -> Result<(), v1
     if cursor.as_str().starts_with(CursorName::STATE_REPORTS) {
         let log = permit.log_name().clone();
         permit.for_log(&[Action::Append, Action::Checkpoint], log).await?;
+    }
+    if [CursorName::DEAD_LETTERS, CursorName::RETRIED].iter().any(|prefix| cursor.as_str().starts_with(prefix)) {
+        permit.for_log(&[Action::Append], permit.log_name().clone()).await?;
     }
     Ok(())
 }

@@ -21,11 +21,13 @@ use quipu_node::LogReader;
 use quipu_protocol::batch::{self, BatchHeader, BatchKind, BatchLimits, Inspected, KafkaBatch};
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::trace::TraceContext;
-use quipu_protocol::{CursorName, LogConfig, LogId, LogName, OffsetRange, Resolution, UserName, Writers, v1};
+use quipu_protocol::{
+    CursorName, LogConfig, LogId, LogName, OffsetRange, QueueName, Resolution, UserName, Writers, v1,
+};
 use quipu_raft::{BarrierError, CursorAnswer};
 use quipu_state::{
     AppendConditions, AppendError, Appended, BatchRefusal, CommandError, CursorAction, LogReplica, Newcomers,
-    Timestamps, WeakReplica, WriterCommandError, check_batch, limits_timestamps,
+    QueueError, Timestamps, WeakReplica, WriterCommandError, check_batch, limits_timestamps,
 };
 
 use super::permit::{LogRef, Permit};
@@ -206,7 +208,7 @@ impl Log {
     }
 
     /// Name of the caller; empty without access control.
-    fn user_name(&self) -> String {
+    pub(super) fn user_name(&self) -> String {
         self.user.as_ref().map(ToString::to_string).unwrap_or_default()
     }
 
@@ -261,6 +263,16 @@ impl Log {
     /// Converts the error of a request that the log's leader has to confirm.
     pub(super) fn unanswered(&self, error: BarrierError) -> v1::Error {
         error_mapping::of_range(&self.shared.node, &self.name, error)
+    }
+
+    /// Converts the error of a request to `queue`.
+    pub(super) fn refused_by_queue(&self, queue: &QueueName, error: QueueError) -> v1::Error {
+        match error {
+            QueueError::Refused(refusal) => refusal.for_client(queue.as_str()),
+            QueueError::Command(error) => self.refused(error),
+            QueueError::Read(error) => error_mapping::of_read(self.shared.node_id, self.replica.range().start(), error),
+            error @ QueueError::LevelTooLow => v1::Error::unavailable(error),
+        }
     }
 
     /// Executes a command on a cursor.

@@ -36,6 +36,7 @@ mod partition;
 mod permissions;
 mod permit;
 mod placement;
+mod queues;
 mod quotas;
 mod read;
 pub(crate) mod read_ahead;
@@ -85,6 +86,7 @@ pub(crate) use logs::check_not_internal_to_kafka;
 pub(crate) use metrics::Metrics;
 pub(crate) use partition::{Partition, PartitionRead, Position, ReadLimit};
 pub use permit::Sender;
+pub(crate) use queues::WorkerLines;
 pub(crate) use quotas::QuotaChange;
 pub use read::Reader;
 pub use read_buffers::Buffered;
@@ -166,6 +168,7 @@ pub(crate) struct Shared {
     /// Limits the warnings about refused appends.
     pub(crate) warnings: parking_lot::Mutex<Warnings>,
     pub(crate) refused_topics: RefusedTopics,
+    pub(crate) worker_lines: WorkerLines,
     pub(crate) resync_sessions: resync::ResyncSessions,
     pub(crate) catalog_refreshes: directory::CatalogRefreshes,
     pub(crate) resumptions: resumptions::Resumptions,

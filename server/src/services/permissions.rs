@@ -232,6 +232,22 @@ permissions! {
     cursors::release_hold(v1::ReleaseHoldRequest) -> v1::ReleaseHoldResponse =
         |request| log(CURSORS, &request.log)?.costs(Cost::Request);
 
+    // The module says which further permissions these calls need.
+    queues::create_queue(v1::CreateQueueRequest) -> v1::QueueChanged =
+        |request| log(&[Read], &request.log)?.audited(queue_change(&request.log, &request.queue, request.config.as_ref()));
+    queues::alter_queue(v1::AlterQueueRequest) -> v1::QueueChanged =
+        |request| log(&[Read], &request.log)?.urgent(queue_change(&request.log, &request.queue, request.change.as_ref()));
+    queues::seek_queue(v1::SeekQueueRequest) -> v1::QueueChanged =
+        |request| log(&[Read], &request.log)?.audited(queue_change(&request.log, &request.queue, None));
+    queues::delete_queue(v1::DeleteQueueRequest) -> v1::QueueChanged =
+        |request| log(&[Read], &request.log)?.urgent(queue_change(&request.log, &request.queue, None));
+    queues::list_queues(v1::ListQueuesRequest) -> v1::ListQueuesResponse =
+        |request| log(&[Monitor], &request.log)?.costs(Cost::Answer);
+    queues::receive(v1::ReceiveRequest) -> Buffered<v1::Jobs> =
+        |request| log(&[Read], &request.log)?.costs(Cost::Answer).changes().in_lane();
+    queues::acknowledge(v1::AcknowledgeRequest) -> Buffered<v1::AcknowledgeResponse> =
+        |request| log(&[Read], &request.log)?.costs(Cost::Request).in_lane();
+
     checkpoints::begin_upload(v1::BeginUploadRequest) -> v1::BeginUploadResponse =
         |request| log(&[Checkpoint], &request.log)?.costs(Cost::Request);
     checkpoints::put_chunks(v1::PutChunksRequest) -> v1::PutChunksResponse =
@@ -432,6 +448,12 @@ fn topic_change(
     }
     parts.retain(|part| !part.is_empty());
     parts.join(", ")
+}
+
+/// Describes a change of a queue for its audit record. Names are truncated only in requests that will be refused.
+fn queue_change(log: &str, queue: &str, settings: Option<&v1::QueueConfig>) -> String {
+    let settings = settings.map(ToString::to_string).unwrap_or_default();
+    format!("{queue:.255} of {log} {settings:.512}").trim_end().to_owned()
 }
 
 /// Requires one of `actions` on at least one log.

@@ -195,6 +195,11 @@ impl Permit {
         &self.sender.caller
     }
 
+    /// The sender, for a further call on its behalf, which has its own checks.
+    pub(super) fn sender(&self) -> Sender {
+        self.sender.clone()
+    }
+
     pub(super) fn span(&self) -> Option<TraceContext> {
         self.sender.span
     }

@@ -3,6 +3,7 @@
 use quipu_protocol::{ClusterLevel, lossless, v1};
 use quipu_raft::Leveled;
 
+use super::error_mapping;
 use super::permit::Permit;
 use super::placement::of_placement_error;
 
@@ -15,6 +16,21 @@ pub(super) async fn finalize_upgrade(
     }
     let upgrades = permit.node().upgrades();
     Box::pin(upgrades.finalize(ClusterLevel::new(request.level))).await.map_err(of_placement_error)
+}
+
+/// Fails unless this node may write what `features` need, which come with the level `required`.
+pub(super) async fn require_level(permit: &Permit, features: &str, required: ClusterLevel) -> Result<(), v1::Error> {
+    let upgrades = permit.node().upgrades();
+    if upgrades.node_level() >= required {
+        return Ok(());
+    }
+    // The finalization may have ended a moment ago.
+    Box::pin(permit.node().refresh_catalog()).await.map_err(error_mapping::of_catalog)?;
+    match upgrades.cluster_level() {
+        Some(level) if level < required => Err(v1::Error::level_too_low(features, level, required)),
+        _ if upgrades.node_level() >= required => Ok(()),
+        _ => Err(v1::Error::unavailable(format!("the node has not stored level {required} yet"))),
+    }
 }
 
 /// Decodes a state from a backup. Fails unless the cluster's level allows all of it, since other nodes may run older

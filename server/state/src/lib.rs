@@ -2,7 +2,7 @@
 //!
 //! | module | the state of |
 //! |---|---|
-//! | [`log`] | one log: its offsets, producers, cursors and checkpoints |
+//! | [`log`] | one log: its offsets, producers, cursors, queues and checkpoints |
 //! | [`catalog`] | the cluster: its nodes, logs, topics and users |
 //! | [`coordinator`] | reader groups, consumer groups, writer sessions and transactions |
 //!
@@ -30,10 +30,11 @@ pub use coordinator::{
 };
 pub use log::{
     AppendConditions, AppendError, Appended, Awaited, BatchRefusal, CommandError, Cursor, CursorAction, CursorError,
-    CursorHold, CursorTotals, CursorView, EXTRA_PATIENCE, ForgottenBatch, Hold, HoldPolicy, HoldState, HoldUsage,
-    Isolation, LogMachine, LogOptions, LogRange, LogReplica, LogView, MAX_CARRIED_BYTES, MAX_CARRIED_COMMITS,
-    MAX_CURSOR_METADATA_BYTES, MAX_CURSORS, MAX_HOLDER_BYTES, MAX_HOLDS, Newcomers, ProducerState, REQUEST_ID_BYTES,
-    ReadError, ReadResult, Retained, Retention, SeekResult, Timestamps, TrimError, WeakReplica, WriterCommandError,
-    WriterLease, WriterStatus, allocated_at, check_batch, limits_timestamps, next_producer_id,
+    CursorHold, CursorTotals, CursorView, Delivered, DeliveredJob, EXTRA_PATIENCE, ForgottenBatch, Hold, HoldPolicy,
+    HoldState, HoldUsage, Holder, Isolation, JobPages, LogMachine, LogOptions, LogRange, LogReplica, LogView,
+    MAX_CARRIED_BYTES, MAX_CARRIED_COMMITS, MAX_CURSOR_METADATA_BYTES, MAX_CURSORS, MAX_HOLDER_BYTES, MAX_HOLDS,
+    MAX_QUEUES, Newcomers, ProducerState, QueueAction, QueueError, REQUEST_ID_BYTES, ReadError, ReadResult, Retained,
+    Retention, SeekResult, Timestamps, TrimError, WeakReplica, WriterCommandError, WriterLease, WriterStatus,
+    allocated_at, check_batch, limits_timestamps, next_producer_id,
 };
 pub use rounds::RoundBudget;

@@ -10,9 +10,14 @@ pub(crate) const fn has_room(limit: usize, used: usize, own: usize, more: usize)
     used + own + more <= limit
 }
 
+/// Returns how much more of `limit` a user may take, one by one, by the rule of [`has_room`].
+pub(crate) const fn room(limit: usize, used: usize, own: usize) -> usize {
+    limit.saturating_sub(used + own).div_ceil(2)
+}
+
 #[cfg(test)]
 mod tests {
-    use super::has_room;
+    use super::{has_room, room};
 
     #[test]
     fn each_user_gets_half_of_what_the_earlier_ones_have_left() {
@@ -20,6 +25,7 @@ mod tests {
         for share in [500, 250, 125] {
             let refused_at = (0..).find(|own| !has_room(1_000, used + own, *own, 1));
             assert_eq!(refused_at, Some(share));
+            assert_eq!(room(1_000, used, 0), share);
             used += share;
         }
     }

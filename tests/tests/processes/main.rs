@@ -44,6 +44,7 @@ mod overload;
 mod postgres;
 mod power;
 mod primary_standby;
+mod queues;
 mod readiness;
 mod recovery;
 mod refusals;

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use quipu_sdk::ClusterLevel;
 use quipu_tests::{Build, Cluster};
 
 async fn start_with(nodes: u16, build: &Build) -> Cluster {
@@ -45,6 +46,9 @@ async fn nodes_are_upgraded_rolled_back_upgraded_and_finalized_under_load() {
     let cluster = start_with(3, &former).await;
     let appender = cluster.keeps_appending_to("orders").await;
     let finalize = || cluster.quipu(["upgrade", "finalize", "--yes"]);
+    cluster.quipu_of(&former, ["log", "create", "jobs"]).succeeds().await;
+    cluster.quipu_of(&former, ["append", "jobs"]).input("before\n").succeeds().await;
+    let create_queue = || cluster.quipu(["queue", "create", "jobs"]);
 
     for build in [&next, &former, &next] {
         for node in cluster.nodes() {
@@ -54,6 +58,9 @@ async fn nodes_are_upgraded_rolled_back_upgraded_and_finalized_under_load() {
                 assert_eq!(stage(&cluster).await, "under-way");
                 finalize().is_refused().await.mentions("is not supported by node");
             }
+            if former.highest_level() < ClusterLevel::QUEUES {
+                create_queue().is_refused().await.mentions("run `quipu upgrade finalize`");
+            }
         }
     }
     assert_eq!(stage(&cluster).await, "awaits-finalization");
@@ -61,6 +68,16 @@ async fn nodes_are_upgraded_rolled_back_upgraded_and_finalized_under_load() {
     finalize().succeeds().await.prints(format!("the cluster has level {} now\n", next.highest_level()));
     assert_eq!(stage(&cluster).await, "finalized");
     appender.acknowledges_more(50).await;
+
+    // A queue works on a log of the former release, whose clients go on using that log.
+    create_queue().succeeds().await;
+    cluster.quipu_of(&former, ["append", "jobs"]).input("after\n").succeeds().await;
+    let work = cluster.quipu(["queue", "work", "jobs", "--until-empty", "--", "sh", "-c", "cat; echo"]);
+    work.succeeds().await.prints("before\nafter\n");
+    cluster.quipu_of(&former, ["read", "jobs"]).succeeds().await.prints("before\nafter\n");
+    cluster.quipu_of(&former, ["cursor", "commit", "jobs", "reader", "1"]).succeeds().await;
+    cluster.quipu_of(&former, ["cursor", "list", "jobs"]).succeeds().await.shows("queue/default");
+    cluster.quipu_of(&former, ["cursor", "delete", "jobs", "queue/default"]).is_refused().await.mentions("of a queue");
 
     let node = cluster.node(1);
     node.terminates().await;

@@ -12,8 +12,9 @@ use quipu_formats::peer::{
     CompareReply, CompareRequest, ConfirmDownRequest, ConfirmStoreRequest, ElectionState, FetchChunkReply,
     FetchChunkRequest, FetchRequest, FetchedEntry, ForwardPageRequest, HandOverRequest, HelloRequest, HttpRequest,
     HttpResponse, Introduction, JoinReply, JoinRequest, LastEntry, LocateRequest, LocatedReplica, NodeReport,
-    ProposeReply, ProposeRequest, Refusal, SecureChunksRequest, StatusRequest, StoreClaim, TransactReply,
-    TransactRequest, fetch_reply, propose_reply, secure_chunks_request, status_reply,
+    ProposeReply, ProposeRequest, Refusal, SecureChunksRequest, StatusRequest, StoreClaim, StoreDeadLettersReply,
+    StoreDeadLettersRequest, TransactReply, TransactRequest, fetch_reply, propose_reply, secure_chunks_request,
+    status_reply,
 };
 use quipu_protocol::transport::{self, ChannelOptions};
 use quipu_protocol::{ClusterId, Digest, Index, LogId, NodeId, Term, v1};
@@ -183,6 +184,22 @@ impl Peers {
         let mut client = client.max_decoding_message_size(MAX_MESSAGE_BYTES);
         let request = TransactRequest { from: Some(self.me()), to: node.get(), ..request };
         let mut reply = self.within(&address, deadline, client.transact(request)).await?;
+        if let Some(refusal) = reply.refusal.take() {
+            return Err(self.refused(&address, refusal));
+        }
+        Ok(reply)
+    }
+
+    /// Asks `node` to append dead letters to a log that it leads.
+    pub async fn store_dead_letters(
+        &self,
+        node: NodeId,
+        request: StoreDeadLettersRequest,
+        deadline: Duration,
+    ) -> Result<StoreDeadLettersReply, UnaryError> {
+        let (address, mut client) = self.client_of(node)?;
+        let request = StoreDeadLettersRequest { from: Some(self.me()), to: node.get(), ..request };
+        let mut reply = self.within(&address, deadline, client.store_dead_letters(request)).await?;
         if let Some(refusal) = reply.refusal.take() {
             return Err(self.refused(&address, refusal));
         }

@@ -24,7 +24,7 @@ use prost_types::FileDescriptorSet;
 
 use self::services::Services;
 
-const API: [&str; 20] = [
+const API: [&str; 21] = [
     "quipu/v1/log_config.proto",
     "quipu/v1/error.proto",
     "quipu/v1/archive.proto",
@@ -45,6 +45,7 @@ const API: [&str; 20] = [
     "quipu/v1/tiers.proto",
     "quipu/v1/inspection.proto",
     "quipu/v1/transactions.proto",
+    "quipu/v1/queues.proto",
 ];
 const FORMATS: [&str; 2] = ["quipu/peer/v1/peer.proto", "quipu/stored/v1/stored.proto"];
 

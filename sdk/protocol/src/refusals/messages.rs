@@ -24,6 +24,9 @@ pub(super) fn cursor_reason(reason: &Reason) -> String {
             format!("the log has no room for another hold: max_holds is {}, {SHARE}", many.limit)
         }
         Reason::Holds(_) => "it holds records: release its hold first".to_owned(),
+        Reason::OfQueue(_) => {
+            "it is the position of a queue: use `quipu queue seek` or `quipu queue delete`".to_owned()
+        }
     }
 }
 

@@ -406,6 +406,26 @@ refusals! {
         },
         status: FailedPrecondition, retry: Never, changed: Nothing,
         message: upgrade_obstacles(level, lacking, down);
+
+    /// `features`, a noun in the plural, need the level `required`, and the cluster has only `level`.
+    level_too_low(features: &str, level: ClusterLevel, required: ClusterLevel) => LevelTooLow {
+            level: level.get(),
+            required: required.get(),
+        },
+        status: FailedPrecondition, retry: Never, changed: Nothing,
+        message: format!(
+            "{features} need level {required}, and the cluster has level {level}: once all nodes run Quipu {} or later, \
+             run `quipu upgrade finalize`",
+            required.first_release()
+        );
+
+    /// A request about `queue` is refused. `why` is for users.
+    queue_refused(queue: &str, reason: v1::queue_refused::Reason, why: impl ToString) => QueueRefused {
+            queue: queue.to_owned(),
+            reason: reason.into(),
+        },
+        status: FailedPrecondition, retry: Never, changed: Nothing,
+        message: format!("queue {queue:?}: {}", why.to_string());
 }
 
 impl v1::Error {

@@ -50,6 +50,8 @@ pub(crate) fn one_of_each_kind() -> Vec<v1::Error> {
         v1::Error::unknown_user("billing"),
         v1::Error::user_exists("billing"),
         v1::Error::upgrade_blocked(ClusterLevel::new(2), &[node], &[NodeId::new(5)]),
+        v1::Error::level_too_low("queues", ClusterLevel::FIRST, ClusterLevel::QUEUES),
+        v1::Error::queue_refused("default", v1::queue_refused::Reason::UnknownQueue, "there is none"),
     ];
     let named: Vec<&str> = errors.iter().filter_map(|error| Some(error.kind.as_ref()?.refusal().name)).collect();
     assert_eq!(named, NAMES, "an error of each kind");

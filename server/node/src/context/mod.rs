@@ -22,6 +22,7 @@ use quipu_raft::group::Resources;
 use quipu_raft::machine::NodeLevel;
 use quipu_raft::peers::{GroupNetwork, LinkLimits, Peers};
 use quipu_state::catalog::{Catalog, CatalogLog};
+use quipu_state::log::DeadLetterAccess;
 use quipu_state::log::LogMachine;
 use quipu_storage::disk::read_whole_file;
 use quipu_storage::identity::{self, IdentityError};
@@ -52,6 +53,7 @@ pub(crate) struct NodeContext {
     identity: IdentityFile,
     progress: Progress,
     waiting_nodes: WaitingNodes,
+    dead_letters: DeadLetterAccess,
     /// The tasks that were started with [`spawn`](Self::spawn). Dropping a task cancels it.
     tasks: Mutex<Vec<Task>>,
 }
@@ -146,6 +148,7 @@ impl NodeContext {
         Ok(Arc::new(Self {
             progress: Progress::new(config.node),
             waiting_nodes: WaitingNodes::default(),
+            dead_letters: DeadLetterAccess::default(),
             unattributed_damage,
             activity: Arc::new(JournalActivity::new(Arc::clone(&environment.clock))),
             config,
@@ -185,6 +188,10 @@ impl NodeContext {
 
     pub(crate) fn waiting_nodes(&self) -> &WaitingNodes {
         &self.waiting_nodes
+    }
+
+    pub(crate) fn dead_letters(&self) -> &DeadLetterAccess {
+        &self.dead_letters
     }
 
     pub(crate) fn peers(&self) -> &Arc<Peers> {

@@ -42,6 +42,7 @@ use crate::chunks::{ChunkCounters, ChunkReplication, Chunks};
 use crate::comparisons::Comparisons;
 use crate::config::NodeConfig;
 use crate::context::NodeContext;
+use crate::dead_letters::DeadLetters;
 use crate::errors::{
     AllocateProducerError, CatalogError, ChangeLogError, CreateLogError, Fatal, LogLookupError, NodeStartError,
 };
@@ -94,6 +95,7 @@ struct Components {
     leaders: Arc<Leaders>,
     reports: Arc<Reports>,
     transactions: Arc<Transactions>,
+    dead_letters: Arc<DeadLetters>,
     topology: Topology,
     /// Set once the program has mounted a console.
     page_handler: OnceLock<PageHandler>,
@@ -152,6 +154,9 @@ impl Components {
             replicas.clone(),
             leaders.clone(),
         ));
+        let dead_letters =
+            Arc::new(DeadLetters::new(context.clone(), catalog.clone(), replicas.clone(), leaders.clone()));
+        context.dead_letters().set_carrier(Arc::<DeadLetters>::downgrade(&dead_letters));
         let members = Arc::new(Members::new(context.clone(), catalog.clone(), table.clone(), reports.clone()));
         let placement = Arc::new(Placement::new(
             context.clone(),
@@ -181,6 +186,7 @@ impl Components {
             leaders,
             reports,
             transactions,
+            dead_letters,
             topology: Topology { members, placement, repair },
             page_handler: OnceLock::new(),
         }

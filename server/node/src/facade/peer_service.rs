@@ -10,7 +10,8 @@ use quipu_formats::peer::{
     FetchChunkReply, FetchChunkRequest, FetchReply, FetchRequest, Fetched, ForwardPageReply, ForwardPageRequest, Frame,
     HandOverReply, HandOverRequest, HelloReply, HelloRequest, JoinReply, JoinRequest, LocateReply, LocateRequest,
     ProposeReply, ProposeRequest, RelayMessage, SecureChunksReply, SecureChunksRequest, StatusReply, StatusRequest,
-    TransactReply, TransactRequest, fetch_reply, join_reply, propose_reply, refusal as refused, status_reply,
+    StoreDeadLettersReply, StoreDeadLettersRequest, TransactReply, TransactRequest, fetch_reply, join_reply,
+    propose_reply, refusal as refused, status_reply,
 };
 use quipu_protocol::transport::CertifiedNode;
 use quipu_protocol::{Index, LogId, NodeId, ReplicaId};
@@ -188,6 +189,17 @@ impl PeersRpc for PeersService {
         Ok(Response::new(match self.admit(request.from.as_ref(), request.to) {
             Ok(()) => self.parts.transactions.answer(request).await,
             Err(refusal) => TransactReply { refusal: Some(refusal), ..TransactReply::default() },
+        }))
+    }
+
+    async fn store_dead_letters(
+        &self,
+        request: Request<StoreDeadLettersRequest>,
+    ) -> Result<Response<StoreDeadLettersReply>, Status> {
+        let request = authenticate(request, |message| &message.from)?;
+        Ok(Response::new(match self.admit(request.from.as_ref(), request.to) {
+            Ok(()) => self.parts.dead_letters.answer(request).await,
+            Err(refusal) => StoreDeadLettersReply { refusal: Some(refusal), ..StoreDeadLettersReply::default() },
         }))
     }
 

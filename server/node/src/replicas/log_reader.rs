@@ -210,6 +210,28 @@ impl LogReader {
         }
     }
 
+    /// Waits until `is_ready` returns true for the state of this replica, while it leads or sleeps. Wakes the log only if
+    /// this replica is known to lack entries.
+    ///
+    /// # Errors
+    /// If the replica runs and does not lead, or if it has failed or was removed.
+    pub async fn wait_as_leader(&mut self, is_ready: &(dyn Fn(&LogView) -> bool + Sync)) -> Result<(), BarrierError> {
+        self.renew().await;
+        loop {
+            let waited = match &self.source {
+                Source::Running(replica) => replica.wait_as_leader(is_ready).await,
+                Source::Asleep(_, view) if is_ready(view) => Ok(()),
+                Source::Asleep(sleep, view) => {
+                    self.replicas.wait_for_wake_up(view.key(), *sleep).await;
+                    Err(BarrierError::Stopped(StopReason::Shutdown))
+                }
+            };
+            if waited.is_ok() || !self.renew().await {
+                return waited;
+            }
+        }
+    }
+
     /// Completes once another replica leads, if this one leads now. Otherwise never completes.
     pub fn is_succeeded(&self) -> impl Future<Output = ()> + Send + use<> {
         let succeeded = match &self.source {

@@ -24,12 +24,14 @@ mod errors;
 mod export;
 mod forgotten;
 mod isolation;
+mod jobs;
 mod machine;
 mod markers;
 mod offsets;
 mod pins;
 mod placing;
 mod producers;
+mod queue;
 mod read;
 mod retention;
 mod rewrites;
@@ -77,11 +79,14 @@ pub use commands::recovery_command;
 pub use commands::{IssuedProducers, ProducerBounds};
 pub use cursors::{
     CursorTotals, MAX_CARRIED_BYTES, MAX_CARRIED_COMMITS, MAX_CURSOR_METADATA_BYTES, MAX_CURSORS, MAX_HOLDS,
-    REMEMBERED_COMMITS,
+    MAX_QUEUES, REMEMBERED_COMMITS,
 };
 pub use errors::{AppendError, CommandError, CursorError, ReadError, TrimError, WriterCommandError};
 pub use forgotten::ForgottenBatch;
 pub use isolation::{Awaited, Isolation, LogRange};
+pub use jobs::{
+    DeadLetterAccess, DeadLetterCarrier, DeadLetterLog, Delivered, DeliveredJob, JobPages, QueueAction, QueueError,
+};
 pub use machine::{Due, Work};
 pub use machine::{HoldUsage, LogMachine, Retained, Retention};
 pub use offsets::read_offset_row;
@@ -89,6 +94,7 @@ pub use producers::{
     MAX_PRODUCER_SLOTS, Newcomers, PRODUCER_EXPIRY_MS, ProducerState, REMEMBERED_APPENDS, allocated_at,
     next_producer_id,
 };
+pub use queue::{Holder, Queue};
 pub use read::ReadResult;
 pub use seek::SeekResult;
 pub use settings::{BatchRefusal, check_batch, limits_timestamps};
@@ -134,6 +140,11 @@ impl<'a> CursorView<'a> {
     /// Cursors whose names begin with `prefix` and come after `after`, by name.
     pub fn named(&self, prefix: &str, after: &str) -> impl Iterator<Item = (&'a str, &'a Cursor)> + use<'a> {
         self.cursors.named(prefix, after)
+    }
+
+    /// The queue whose position is the cursor of that name.
+    pub fn queue(&self, name: &str) -> Option<&'a Queue> {
+        self.cursors.queue(name)
     }
 
     /// Number and size of the cursors.
@@ -194,6 +205,11 @@ struct Inner {
     environment: Environment,
     commands: Commands,
     _proposer: Task,
+    /// The way of commands to the log's work queues.
+    queues: jobs::QueueCommands,
+    /// Reads the records of jobs.
+    pages: Arc<jobs::PageReader>,
+    keeper: jobs::Keeper,
     /// Retention task. Runs once the log's configuration limits its size or age.
     retention: Mutex<Option<Task>>,
     /// Makes the retention task check the log at once.
@@ -229,6 +245,7 @@ impl LogReplica {
             kv,
             clock: clock.clone(),
             archives: log.archives.clone(),
+            dead_letter_problems: Arc::default(),
         };
         let commands = Commands::new(clock, log.level.clone(), log.issued_producers.clone());
         let queue = Arc::new(append_queue::AppendQueue::new(log));
@@ -242,7 +259,17 @@ impl LogReplica {
             traces,
         };
         let proposer = environment.tasks.spawn("append-queue", Box::pin(proposer.run()));
+        let queues = jobs::QueueCommands {
+            group: group.clone(),
+            waiting: Arc::clone(&queue),
+            clock: Arc::clone(&environment.clock),
+        };
+        let pages = Arc::new(jobs::PageReader::new(queue.options().job_pages.clone(), Arc::clone(&environment.tasks)));
+        let keeper = jobs::Keeper::start(view.clone(), Arc::clone(&pages), queues.clone(), environment);
         let inner = Inner {
+            queues,
+            pages,
+            keeper,
             group,
             queue,
             view,
@@ -388,6 +415,7 @@ impl LogReplica {
     /// # Errors
     /// The call may be repeated, whatever the outcome of the first attempt.
     pub async fn import(&self, import: stored::ImportLog) -> Result<Result<(), ImportRefusal>, ProposeError> {
+        self.inner.keeper.expect_queues();
         self.inner.group.outcome_of(self.inner.commands.now(LogCommand::Import(import))).await
     }
 

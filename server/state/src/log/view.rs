@@ -1,14 +1,16 @@
 //! Read access to the applied state of a log's replica, whether that runs or not.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quipu_formats::stored;
 use quipu_protocol::batch::BatchHeader;
 use quipu_protocol::{
-    CheckpointId, DiskHold, LogConfig, Offset, OffsetRange, ReplicaId, RetentionDelay, Timestamp, lossless, v1,
+    CheckpointId, CursorName, DiskHold, LogConfig, Offset, OffsetRange, ReplicaId, RetentionDelay, Timestamp, lossless,
+    v1,
 };
 use quipu_raft::clocks::NodeClock;
 use quipu_raft::group::Membership;
@@ -24,8 +26,8 @@ use super::chunk_owners::ChunkOwners;
 use super::machine::Due;
 use super::offsets::RowsError;
 use super::{
-    CursorView, Hold, HoldUsage, Isolation, LogMachine, LogRange, ProducerState, ReadError, ReadResult, Retained,
-    Retention, SeekResult, WriterStatus, read, seek,
+    CursorView, Hold, HoldUsage, Holder, Isolation, LogMachine, LogRange, ProducerState, ReadError, ReadResult,
+    Retained, Retention, SeekResult, WriterStatus, read, seek,
 };
 
 /// Records and cursors of a log, as far as one replica has applied them. The view of a
@@ -37,6 +39,8 @@ pub struct LogView {
     pub(super) kv: Arc<dyn Kv>,
     pub(super) clock: NodeClock,
     pub(super) archives: ArchiveAccess,
+    /// The reasons why this leader cannot store dead letters, by the cursors of their queues.
+    pub(super) dead_letter_problems: Arc<Mutex<BTreeMap<String, String>>>,
 }
 
 /// The time of an append.
@@ -59,7 +63,7 @@ impl LogView {
         archives: ArchiveAccess,
     ) -> io::Result<Self> {
         let state = Shared::committed_state(machine, &journal, Arc::clone(&kv), key).await?;
-        Ok(Self { state, journal, kv, clock, archives })
+        Ok(Self { state, journal, kv, clock, archives, dead_letter_problems: Arc::default() })
     }
 
     /// Group and id of the replica.
@@ -95,8 +99,8 @@ impl LogView {
     /// Returns the time until a leader on this node may have work of its own, unless the log changes: zero if it has
     /// work now, and `None` if it never will. A sleeping log is woken for that work.
     ///
-    /// The work is a trim, a rewrite of the archive for key compaction or tiering, the end of an expired upload, or the
-    /// check of an open transaction.
+    /// The work is a trim, a rewrite of the archive for key compaction or tiering, the end of an expired upload, the
+    /// check of an open transaction, or the timers and dead letters of a queue.
     pub fn until_leader_has_work(&self, config: &LogConfig) -> Result<Option<Duration>, ReadError> {
         // An open transaction may have missed its marker. The running leader then finds out by asking the coordinator,
         // so the log must not sleep.
@@ -110,7 +114,8 @@ impl LogView {
             Due::Never => None,
         };
         let upload_expiry = self.uploads().into_iter().map(|(_, left)| left).min();
-        Ok([trim, rewrite, upload_expiry].into_iter().flatten().min())
+        let queues = self.state.view(|log| log.until_queue_work(self.clock.stamp()));
+        Ok([trim, rewrite, upload_expiry, queues].into_iter().flatten().min())
     }
 
     /// The next rewrite of the archive that a leader has to make under `config`, or the time until one may be due.
@@ -281,6 +286,34 @@ impl LogView {
     /// Calls `look` with the log's cursors as of the last entry applied here.
     pub fn local_cursors<T>(&self, look: impl FnOnce(CursorView<'_>) -> T) -> T {
         self.state.view(|log| look(CursorView::of(log)))
+    }
+
+    /// Describes the log's queues as of the last entry applied here. Reads offset rows, but no records.
+    pub fn local_queues(&self) -> Vec<v1::QueueDescription> {
+        let mut queues = self.state.view(LogMachine::describe_queues);
+        for queue in &mut queues {
+            let cursor = format!("{}{}", CursorName::QUEUES, queue.name);
+            if queue.unstored_dead_letters > 0 {
+                queue.dead_letter_problem = self.dead_letter_problems.lock().get(&cursor).cloned().unwrap_or_default();
+            }
+            if queue.waiting + queue.delayed + queue.locked + queue.unstored_dead_letters > 0 {
+                let appended = self.times_of(Some(Offset::new(queue.position))).ok();
+                let age = appended.map(|appended| self.clock.stamp().at.get().saturating_sub(appended.clock.get()));
+                queue.oldest_age_ms = age.map(|age| u64::try_from(age).unwrap_or_default());
+            }
+        }
+        queues
+    }
+
+    /// Returns the number of jobs that a worker could get from the queue whose position is `cursor`, as of the last entry
+    /// applied here; `None` without such a queue.
+    pub fn available_jobs(&self, cursor: &CursorName) -> Option<u64> {
+        self.state.view(|log| log.available_jobs(cursor))
+    }
+
+    /// Returns true if `holder` numbers its locks, and has some in the queue whose position is `cursor`.
+    pub fn has_locks(&self, cursor: &CursorName, holder: Holder) -> bool {
+        self.state.view(|log| log.has_locks(cursor, holder))
     }
 
     /// Checkpoints and uploads of the log as of the last entry applied here.

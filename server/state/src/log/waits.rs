@@ -1,12 +1,12 @@
-//! Requests that wait at a running replica: for a leader, or for records.
+//! Requests that wait at a running replica: for a leader, for records, or for jobs.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_protocol::Offset;
-use quipu_raft::group::StopReason;
+use quipu_raft::group::{BarrierError, StopReason};
 
-use super::{Awaited, Inner, Isolation, LogReplica};
+use super::{Awaited, Inner, Isolation, LogReplica, LogView};
 
 /// Time within which a client retries a request that found no leader or no space. The SDK waits up to 500 ms.
 const RETRY_WAIT: Duration = Duration::from_secs(2);
@@ -36,6 +36,37 @@ impl LogReplica {
     /// Waits until the record at `offset` can be read here. Fails once this replica has stopped.
     pub async fn wait_past(&self, offset: Offset) -> Result<(), StopReason> {
         self.wait_for(Awaited { offset, isolation: Isolation::Committed, known_range: None }).await
+    }
+
+    /// Waits until `is_ready` returns true for the applied state. Does not keep the log awake.
+    ///
+    /// # Errors
+    /// Once this replica does not lead, or has stopped.
+    pub async fn wait_as_leader(&self, is_ready: &(dyn Fn(&LogView) -> bool + Sync)) -> Result<(), BarrierError> {
+        let group = &self.inner.group;
+        let mut applied = group.applied();
+        let mut roles = group.watch_roles();
+        loop {
+            applied.mark_unchanged();
+            if is_ready(self) {
+                return Ok(());
+            }
+            if !group.leads() {
+                group.wait_for_leader().await;
+                if !group.leads() {
+                    return Err(BarrierError::NotLeader { leader: group.status().leader });
+                }
+            }
+            let is_running = tokio::select! {
+                biased;
+                changed = applied.changed() => changed.is_ok(),
+                is_running = roles.changed() => is_running,
+                _ = group.stopped() => false,
+            };
+            if !is_running {
+                return Err(BarrierError::Stopped(group.stopped().await));
+            }
+        }
     }
 
     /// Number of readers that wait here for records behind an open transaction.

@@ -37,7 +37,7 @@ const ALLOWED: [(&[Action], &str); 12] = [
         "Records/Offsets Records/DescribeWriter Cluster/ListLogs Cluster/DescribeLog Cluster/Status \
          Checkpoints/ListCheckpoints Resync/CountBytes Resync/ListSessions ReaderGroups/Describe ReaderGroups/List \
          WriterSessions/Watch Placement/DescribePlacement Placement/MayStop Topics/ListTopics Topics/DescribeTopic \
-         Topics/DescribeTopicDefaults Inspection/InspectLogs",
+         Topics/DescribeTopicDefaults Inspection/InspectLogs Queues/ListQueues",
     ),
     (
         &[Append],
@@ -53,7 +53,8 @@ const ALLOWED: [(&[Action], &str); 12] = [
         &[Read],
         "Records/Read Records/OffsetAt Checkpoints/ReadChunk ReaderGroups/Join ReaderGroups/Heartbeat \
          ReaderGroups/Leave ReaderGroups/Delete Backups/ExportLog Backups/CutTransactions Backups/ExportRecords \
-         Backups/ExportTimes Backups/CheckReadable",
+         Backups/ExportTimes Backups/CheckReadable Queues/CreateQueue Queues/AlterQueue Queues/SeekQueue \
+         Queues/DeleteQueue Queues/Receive Queues/Acknowledge",
     ),
     (
         &[Append, Read],

@@ -12,7 +12,7 @@ use quipu_formats::peer::{
     FetchChunkReply, FetchChunkRequest, FetchReply, FetchRequest, ForwardPageReply, ForwardPageRequest, Frame,
     HandOverReply, HandOverRequest, HelloReply, HelloRequest, JoinReply, JoinRequest, LocateReply, LocateRequest,
     ProposeReply, ProposeRequest, RelayMessage, SecureChunksReply, SecureChunksRequest, StatusReply, StatusRequest,
-    TransactReply, TransactRequest,
+    StoreDeadLettersReply, StoreDeadLettersRequest, TransactReply, TransactRequest,
 };
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
@@ -140,6 +140,7 @@ relay! {
     fetch(FetchRequest) -> FetchReply, repeatable: Yes;
     confirm_down(ConfirmDownRequest) -> ConfirmDownReply, repeatable: Yes;
     compare(CompareRequest) -> CompareReply, repeatable: Yes;
+    store_dead_letters(StoreDeadLettersRequest) -> StoreDeadLettersReply, repeatable: Yes;
     transact(TransactRequest) -> TransactReply, repeatable: Yes;
     locate(LocateRequest) -> LocateReply, repeatable: Yes;
     hand_over(HandOverRequest) -> HandOverReply, repeatable: Yes;

@@ -9,7 +9,7 @@ use quipu_formats::peer::{
     FetchChunkReply, FetchChunkRequest, FetchReply, FetchRequest, ForwardPageReply, ForwardPageRequest, Frame,
     HandOverReply, HandOverRequest, HelloReply, HelloRequest, Introduction, JoinReply, JoinRequest, LocateReply,
     LocateRequest, Piece, ProposeReply, ProposeRequest, RelayMessage, SecureChunksReply, SecureChunksRequest,
-    StatusReply, StatusRequest, TransactReply, TransactRequest, frame,
+    StatusReply, StatusRequest, StoreDeadLettersReply, StoreDeadLettersRequest, TransactReply, TransactRequest, frame,
 };
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
@@ -92,6 +92,13 @@ impl Peers for Echo {
     }
 
     async fn transact(&self, _: Request<TransactRequest>) -> Result<Response<TransactReply>, Status> {
+        Err(Status::unimplemented("not asked"))
+    }
+
+    async fn store_dead_letters(
+        &self,
+        _: Request<StoreDeadLettersRequest>,
+    ) -> Result<Response<StoreDeadLettersReply>, Status> {
         Err(Status::unimplemented("not asked"))
     }
 

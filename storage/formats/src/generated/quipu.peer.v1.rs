@@ -1390,6 +1390,42 @@ pub struct TransactReply {
     #[prost(message, repeated, tag = "10")]
     pub groups: ::prost::alloc::vec::Vec<::quipu_protocol::v1::GroupOffsets>,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StoreDeadLettersRequest {
+    #[prost(message, optional, tag = "1")]
+    pub from: ::core::option::Option<Introduction>,
+    #[prost(uint64, tag = "2")]
+    pub to: u64,
+    /// Id of the dead-letter log.
+    #[prost(uint64, tag = "3")]
+    pub log: u64,
+    /// Id of the queue's log, and the number of the queue in it.
+    #[prost(uint64, tag = "4")]
+    pub source: u64,
+    #[prost(uint64, tag = "5")]
+    pub queue: u64,
+    /// The batch has the queue's dead letters with the sequences from `first` up to `end`.
+    #[prost(uint64, tag = "6")]
+    pub first: u64,
+    #[prost(uint64, tag = "7")]
+    pub end: u64,
+    #[prost(bytes = "bytes", tag = "8")]
+    pub batch: ::prost::bytes::Bytes,
+    /// User whose share of the log's cursors the queue uses.
+    #[prost(string, tag = "9")]
+    pub user: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StoreDeadLettersReply {
+    #[prost(message, optional, tag = "1")]
+    pub refusal: ::core::option::Option<Refusal>,
+    /// Reason why the batch may not be stored; empty after a success.
+    #[prost(string, tag = "2")]
+    pub problem: ::prost::alloc::string::String,
+    /// The log has all dead letters of the queue with sequences before this one.
+    #[prost(uint64, tag = "3")]
+    pub stored_end: u64,
+}
 /// The client of `Peers`.
 pub mod peers_client {
     use ::quipu_protocol::grpc;
@@ -1537,6 +1573,19 @@ pub mod peers_client {
                 request: tonic::Request<super::TransactRequest>,
             ) -> grpc::Answer<'_, super::TransactReply> {
                 client.unary("/quipu.peer.v1.Peers/Transact", request)
+            }
+            call(&mut self.0, request.into_request())
+        }
+        /// Appends a queue's dead letters to a log that the node leads. May be repeated. Level 2.
+        pub fn store_dead_letters(
+            &mut self,
+            request: impl tonic::IntoRequest<super::StoreDeadLettersRequest>,
+        ) -> grpc::Answer<'_, super::StoreDeadLettersReply> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::StoreDeadLettersRequest>,
+            ) -> grpc::Answer<'_, super::StoreDeadLettersReply> {
+                client.unary("/quipu.peer.v1.Peers/StoreDeadLetters", request)
             }
             call(&mut self.0, request.into_request())
         }
@@ -1709,6 +1758,13 @@ pub mod peers_server {
             request: tonic::Request<super::TransactRequest>,
         ) -> impl Future<
             Output = Result<tonic::Response<super::TransactReply>, tonic::Status>,
+        > + Send;
+        /// Appends a queue's dead letters to a log that the node leads. May be repeated. Level 2.
+        fn store_dead_letters(
+            &self,
+            request: tonic::Request<super::StoreDeadLettersRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::StoreDeadLettersReply>, tonic::Status>,
         > + Send;
         /// Returns a chunk of a log's checkpoints or archive, if the node has an intact copy.
         fn fetch_chunk(
@@ -1899,6 +1955,15 @@ pub mod peers_server {
                         .unary(
                             service,
                             |service, request| Box::pin(service.transact(request)),
+                        )
+                }
+                "/quipu.peer.v1.Peers/StoreDeadLetters" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(
+                                service.store_dead_letters(request),
+                            ),
                         )
                 }
                 "/quipu.peer.v1.Peers/FetchChunk" => {

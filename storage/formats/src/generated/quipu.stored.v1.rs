@@ -263,19 +263,19 @@ pub struct AppendBatches {
     pub cursor_expiry_ms: u64,
 }
 /// A command to one of a log's cursors.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CursorCommand {
     #[prost(string, tag = "1")]
     pub cursor: ::prost::alloc::string::String,
     /// The caller; empty without access control.
     #[prost(string, tag = "5")]
     pub user: ::prost::alloc::string::String,
-    #[prost(oneof = "cursor_command::Action", tags = "2, 3, 4")]
+    #[prost(oneof = "cursor_command::Action", tags = "2, 3, 4, 6")]
     pub action: ::core::option::Option<cursor_command::Action>,
 }
 /// Nested message and enum types in `CursorCommand`.
 pub mod cursor_command {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Action {
         #[prost(message, tag = "2")]
         Commit(super::CommitCursor),
@@ -283,6 +283,9 @@ pub mod cursor_command {
         Claim(super::ClaimCursor),
         #[prost(message, tag = "4")]
         Delete(super::DeleteCursor),
+        /// Level 2.
+        #[prost(message, tag = "6")]
+        Queue(super::QueueCommand),
     }
 }
 /// Moves a cursor. Creates it if it does not exist.
@@ -329,6 +332,218 @@ pub struct ClaimCursor {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteCursor {}
+/// A command to the queue whose position a cursor is. Level 2.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QueueCommand {
+    #[prost(oneof = "queue_command::Action", tags = "1, 2, 3, 4, 5, 6, 7")]
+    pub action: ::core::option::Option<queue_command::Action>,
+}
+/// Nested message and enum types in `QueueCommand`.
+pub mod queue_command {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Action {
+        #[prost(message, tag = "1")]
+        Create(super::CreateQueue),
+        #[prost(message, tag = "2")]
+        Alter(super::AlterQueue),
+        #[prost(message, tag = "3")]
+        Seek(super::SeekQueue),
+        #[prost(message, tag = "4")]
+        Delete(super::Blank),
+        #[prost(message, tag = "5")]
+        Work(super::QueueWork),
+        /// Ends the locks and delays whose time has passed, and trims the log if the queue does that.
+        #[prost(message, tag = "6")]
+        Tend(super::Blank),
+        #[prost(message, tag = "7")]
+        DeadLettersStored(super::DeadLettersStored),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateQueue {
+    /// The settings that the caller has named. An existing queue has to have them.
+    #[prost(message, optional, tag = "1")]
+    pub requested: ::core::option::Option<::quipu_protocol::v1::QueueConfig>,
+    /// All settings, with the defaults of the leader.
+    #[prost(message, optional, tag = "2")]
+    pub config: ::core::option::Option<::quipu_protocol::v1::QueueConfig>,
+    #[prost(message, optional, tag = "3")]
+    pub start: ::core::option::Option<::quipu_protocol::v1::QueueStart>,
+    /// Duration of the queue's holds, ms.
+    #[prost(uint64, tag = "4")]
+    pub hold_ms: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AlterQueue {
+    #[prost(message, optional, tag = "1")]
+    pub change: ::core::option::Option<::quipu_protocol::v1::QueueConfig>,
+    /// Duration of the queue's holds, ms. Used only if the change turns them on.
+    #[prost(uint64, tag = "2")]
+    pub hold_ms: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SeekQueue {
+    #[prost(message, optional, tag = "1")]
+    pub start: ::core::option::Option<::quipu_protocol::v1::QueueStart>,
+    /// See CommitCursor.
+    #[prost(uint64, tag = "2")]
+    pub request_id: u64,
+}
+/// One step of a worker. Its parts are applied in the order of the fields.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QueueWork {
+    #[prost(fixed64, tag = "1")]
+    pub worker: u64,
+    /// Offsets that have no record for the queue, as the leader has found. They count as finished.
+    #[prost(message, repeated, tag = "2")]
+    pub skipped: ::prost::alloc::vec::Vec<OffsetSpan>,
+    #[prost(message, repeated, tag = "3")]
+    pub acknowledgements: ::prost::alloc::vec::Vec<
+        ::quipu_protocol::v1::Acknowledgement,
+    >,
+    /// True if no acknowledgement is applied unless all of their jobs are locked for the worker.
+    #[prost(bool, tag = "4")]
+    pub is_atomic: bool,
+    /// Applies to all other jobs that are locked for the worker; unspecified for none.
+    #[prost(enumeration = "::quipu_protocol::v1::Verdict", tag = "5")]
+    pub remaining: i32,
+    /// See quipu.v1.JobRequest. 0 jobs for none.
+    #[prost(uint32, tag = "6")]
+    pub max_jobs: u32,
+    #[prost(uint64, tag = "7")]
+    pub lock: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OffsetSpan {
+    #[prost(uint64, tag = "1")]
+    pub start: u64,
+    #[prost(uint64, tag = "2")]
+    pub end: u64,
+}
+/// Reports that the dead-letter log has the dead letters with sequences before `end`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeadLettersStored {
+    /// See Queue. The command changes nothing if the queue has another number.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    #[prost(uint64, tag = "2")]
+    pub end: u64,
+}
+/// A queue in a log's state.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Queue {
+    /// Never reused in the log. The queue gets a new one whenever its sequences of dead letters
+    /// may be repeated: in a recovery and in a restore.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    #[prost(message, optional, tag = "2")]
+    pub config: ::core::option::Option<::quipu_protocol::v1::QueueConfig>,
+    /// See CreateQueue.
+    #[prost(uint64, tag = "3")]
+    pub hold_ms: u64,
+    /// User that has chosen the dead-letter log, and whose permission the dead letters need.
+    #[prost(string, tag = "4")]
+    pub dead_letter_user: ::prost::alloc::string::String,
+    /// First offset that was never delivered.
+    #[prost(uint64, tag = "5")]
+    pub next: u64,
+    /// Sorted by offset. All other records before `next` are finished.
+    #[prost(message, repeated, tag = "6")]
+    pub unfinished: ::prost::alloc::vec::Vec<UnfinishedJob>,
+    #[prost(message, optional, tag = "7")]
+    pub totals: ::core::option::Option<::quipu_protocol::v1::QueueTotals>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UnfinishedJob {
+    #[prost(uint64, tag = "1")]
+    pub offset: u64,
+    /// Number of deliveries so far.
+    #[prost(uint32, tag = "2")]
+    pub attempts: u32,
+    /// Unset if the job waits for a worker.
+    #[prost(oneof = "unfinished_job::Stage", tags = "3, 4, 5")]
+    pub stage: ::core::option::Option<unfinished_job::Stage>,
+}
+/// Nested message and enum types in `UnfinishedJob`.
+pub mod unfinished_job {
+    /// Unset if the job waits for a worker.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Stage {
+        /// Log time of its next delivery, ms.
+        #[prost(int64, tag = "3")]
+        DelayedUntil(i64),
+        #[prost(message, tag = "4")]
+        Locked(super::JobLock),
+        #[prost(message, tag = "5")]
+        Dead(super::DeadLetter),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JobLock {
+    #[prost(fixed64, tag = "1")]
+    pub worker: u64,
+    #[prost(uint64, tag = "2")]
+    pub lock: u64,
+    /// Log time at which it ends, ms.
+    #[prost(int64, tag = "3")]
+    pub until: i64,
+}
+/// A job that has to be written to the dead-letter log.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeadLetter {
+    /// Number of the queue's earlier dead letters.
+    #[prost(uint64, tag = "1")]
+    pub sequence: u64,
+    #[prost(enumeration = "dead_letter::Cause", tag = "2")]
+    pub cause: i32,
+    /// The worker's text.
+    #[prost(string, tag = "3")]
+    pub reason: ::prost::alloc::string::String,
+}
+/// Nested message and enum types in `DeadLetter`.
+pub mod dead_letter {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Cause {
+        Rejected = 0,
+        /// The last attempt was released.
+        Released = 1,
+        /// The lock of the last attempt has expired.
+        TimedOut = 2,
+    }
+    impl Cause {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Rejected => "CAUSE_REJECTED",
+                Self::Released => "CAUSE_RELEASED",
+                Self::TimedOut => "CAUSE_TIMED_OUT",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "CAUSE_REJECTED" => Some(Self::Rejected),
+                "CAUSE_RELEASED" => Some(Self::Released),
+                "CAUSE_TIMED_OUT" => Some(Self::TimedOut),
+                _ => None,
+            }
+        }
+    }
+}
 /// Conditions for accepting a batch, in addition to its producer's sequence.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AppendConditions {
@@ -987,7 +1202,7 @@ pub struct LogState {
     pub level: u32,
 }
 /// A named position in a log's state.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Cursor {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
@@ -1016,6 +1231,9 @@ pub struct Cursor {
     /// True if an append has ever carried a commit of it.
     #[prost(bool, tag = "10")]
     pub is_carried: bool,
+    /// Set if the cursor is the position of a queue. Level 2.
+    #[prost(message, optional, tag = "11")]
+    pub queue: ::core::option::Option<Queue>,
 }
 /// Newest timestamp of each block of entries with records.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2222,6 +2440,9 @@ pub struct ImportLog {
     pub cursor_logs: ::prost::alloc::vec::Vec<::quipu_protocol::v1::RestoredLog>,
     #[prost(string, repeated, tag = "5")]
     pub omitted_cursors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// User that restores. The dead letters of the restored queues need its permission. Level 2.
+    #[prost(string, tag = "6")]
+    pub user: ::prost::alloc::string::String,
 }
 /// Makes a log count against the quota of another user.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -59,6 +59,10 @@ pub const EXTRA_PATIENCE: Duration = Duration::from_secs(5);
 pub struct LogOptions {
     /// Access to the archive. The node sets it.
     pub archives: super::ArchiveAccess,
+    /// Access to the dead-letter logs of queues. The node sets it.
+    pub dead_letters: super::DeadLetterAccess,
+    /// The decoded records of queues, which the log shares with the others of its node.
+    pub job_pages: super::JobPages,
     /// Maximum size of the waiting batches in bytes. A single batch may always wait.
     pub append_queue_bytes: u64,
     /// Maximum number of waiting batches.
@@ -127,6 +131,8 @@ impl Default for LogOptions {
             issued_producers: None,
             rounds: None,
             archives: super::ArchiveAccess::default(),
+            dead_letters: super::DeadLetterAccess::default(),
+            job_pages: super::JobPages::default(),
             peer_space: None,
         }
     }

@@ -88,7 +88,7 @@ impl Proposer {
     }
 
     /// Takes the appends for the next entry from the queue. If nothing may be proposed now, fails them and the waiting
-    /// commands instead, and returns none. A lack of space does not fail commands that advance a hold.
+    /// commands instead, and returns none. A lack of space does not fail commands that help to free some.
     async fn take_accepted(&self, max_bytes: u64) -> Vec<QueuedAppend> {
         let Self { queue, group, journal, .. } = self;
         let options = queue.options();
@@ -97,7 +97,7 @@ impl Proposer {
         if let Some(error) = refused_for(group, journal, options).or(follower_shortage) {
             refuse(taken.drain(..).map(|waiting| waiting.answer), &error);
             let lacks_space = matches!(error, CommandError::NoSpace { .. });
-            queue.refuse_commands(&error, |command| lacks_space && waiting::advances_hold(group, command));
+            queue.refuse_commands(&error, |command| lacks_space && waiting::frees_space(group, command));
         }
         taken
     }

@@ -146,9 +146,14 @@ pub(super) fn refuse<T, E: From<CommandError>>(
     }
 }
 
-/// Returns true for a commit that moves a hold forward. It frees space, so a full disk does not refuse it.
-pub(super) fn advances_hold(group: &Group<LogMachine>, command: &stored::CursorCommand) -> bool {
+/// Returns true for a command that helps to free space, so that a full disk does not refuse it: a commit that moves a
+/// hold forward, or any command to a queue that holds records or trims them.
+pub(super) fn frees_space(group: &Group<LogMachine>, command: &stored::CursorCommand) -> bool {
     use stored::cursor_command::Action;
+    if matches!(command.action, Some(Action::Queue(_))) {
+        let decides_space = |queue: &crate::log::Queue| queue.config().hold() || queue.config().trim();
+        return group.view(|log| log.cursors().queue(&command.cursor).is_some_and(decides_space));
+    }
     let stored::CursorCommand { cursor, action: Some(Action::Commit(commit)), .. } = command else {
         return false;
     };

@@ -89,8 +89,13 @@ impl Cursors {
     }
 
     pub(super) fn new_hold(&mut self, ms: u64) -> CursorHold {
+        CursorHold { number: self.new_number(), ms, state: HoldState::Active, is_shared: false }
+    }
+
+    /// Returns a number for a hold or a queue, which the log has never used.
+    pub(super) fn new_number(&mut self) -> u64 {
         self.last_hold += 1;
-        CursorHold { number: self.last_hold, ms, state: HoldState::Active, is_shared: false }
+        self.last_hold
     }
 
     /// Returns true if `commit` begins a hold on a cursor that has no active one.

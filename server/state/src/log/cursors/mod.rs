@@ -29,6 +29,7 @@
 //! replica would create cursors that its peers refuse: changing a bound changes the format.
 
 mod holds;
+mod queues;
 mod snapshot;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -40,9 +41,12 @@ use quipu_formats::stored::cursor_command::Action;
 use quipu_protocol::{CursorName, CursorRefusal, LogId, Offset, OffsetRange, Timestamp};
 use quipu_raft::types::{Cursor, CursorAnswer};
 
+use super::queue::Queue;
 use crate::share;
 
 pub use holds::MAX_HOLDS;
+pub use queues::MAX_QUEUES;
+pub(super) use queues::QueueContext;
 
 /// Maximum number of cursors of a log.
 pub const MAX_CURSORS: usize = 1_000;
@@ -66,13 +70,17 @@ const FIXED_BYTES: u64 = 64;
 /// The cursors of one log.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Cursors {
-    /// All cursors, by name. `by_time` and `holding` are derived from them.
+    /// All cursors, by name. `by_time`, `holding`, `queues` and `unfinished` are derived from them.
     known: BTreeMap<String, Known>,
     /// The names of all cursors, by the log time of their last commit.
     by_time: BTreeSet<(Timestamp, String)>,
     /// The names of the cursors with an active hold, by the log time at which it expires.
     holding: BTreeSet<(Timestamp, String)>,
-    /// Number of the last hold.
+    /// The names of the cursors that are the positions of queues.
+    queues: BTreeSet<String>,
+    /// Number of the unfinished jobs of all queues.
+    unfinished: usize,
+    /// Number of the last hold or queue.
     last_hold: u64,
     /// Size of the cursors in the state, in bytes.
     bytes: u64,
@@ -88,6 +96,21 @@ struct Known {
     recent: VecDeque<u64>,
     /// True if an append has ever carried a commit of this cursor.
     is_carried: bool,
+    /// The queue whose position the cursor is.
+    queue: Option<Box<Queue>>,
+}
+
+impl Known {
+    /// Adds the id of an applied request to the recent ones, unless it is 0.
+    fn remember(&mut self, request_id: u64) {
+        if request_id == 0 {
+            return;
+        }
+        if self.recent.len() == REMEMBERED_COMMITS {
+            self.recent.pop_front();
+        }
+        self.recent.push_back(request_id);
+    }
 }
 
 /// Number and size of a log's cursors.
@@ -117,19 +140,21 @@ impl Cursors {
         self.due(now, expiry_ms).next().is_some()
     }
 
-    /// Expired cursors, oldest first. A cursor does not expire while it holds records.
+    /// Expired cursors, oldest first. A cursor does not expire while it holds records, or belongs to a queue.
     fn due(&self, now: Timestamp, expiry_ms: u64) -> impl Iterator<Item = &str> {
         let age = move |at: Timestamp| u64::try_from(now.get().saturating_sub(at.get())).unwrap_or_default();
         let is_over = move |(at, _): &&(Timestamp, String)| expiry_ms > 0 && age(*at) > expiry_ms;
-        self.by_time.iter().take_while(is_over).map(|(_, name)| name.as_str()).filter(|name| !self.is_holding(name))
+        let old = self.by_time.iter().take_while(is_over).map(|(_, name)| name.as_str());
+        old.filter(|name| !self.is_holding(name) && !self.belongs_to_queue(name))
     }
 
-    /// Adapts the cursors to a recovered cluster. New holds get numbers above `number`.
+    /// Adapts the cursors to a recovered cluster. New holds and all queues get numbers above `number`.
     ///
     /// A position in another log is lowered to the end of that log in `ends`. The offsets of lost records will be used
     /// again, and a reader at the old position would skip the new records.
     pub(crate) fn recover(&mut self, number: u64, ends: &[stored::LogEnd]) {
         self.last_hold = self.last_hold.max(number);
+        self.renumber_queues();
         for Known { cursor, .. } in self.known.values_mut() {
             if let Some(other) = ends.iter().find(|log_end| cursor.of == Some(LogId::new(log_end.log))) {
                 cursor.position = cursor.position.map(|position| position.min(Offset::new(other.end)));
@@ -152,9 +177,13 @@ impl Cursors {
         range: OffsetRange,
         now: Timestamp,
     ) -> Result<CursorAnswer, CursorRefusal> {
+        if self.queues.contains(&name) {
+            return Err(CursorRefusal::OfQueue);
+        }
         match action {
+            Action::Queue(_) => unreachable!("commands to queues are passed to `run_queue`"),
             Action::Commit(commit) => {
-                if self.repeats(&name, &commit) {
+                if self.repeats(&name, commit.request_id) {
                     return Ok(CursorAnswer::Committed);
                 }
                 self.check_commit(&name, &commit, range)?;
@@ -224,11 +253,10 @@ impl Cursors {
         }
     }
 
-    /// Returns true if `commit` has the request id of one of the cursor's last commits. The id 0 means that the request
-    /// has none.
-    fn repeats(&self, name: &str, commit: &stored::CommitCursor) -> bool {
-        let known = self.known.get(name).filter(|_| commit.request_id != 0);
-        let repeats = known.is_some_and(|known| known.recent.contains(&commit.request_id));
+    /// Returns true if one of the cursor's last commits had this `request_id`. The id 0 means that the request has none.
+    fn repeats(&self, name: &str, request_id: u64) -> bool {
+        let known = self.known.get(name).filter(|_| request_id != 0);
+        let repeats = known.is_some_and(|known| known.recent.contains(&request_id));
         if repeats {
             quipu_protocol::point!("cursor-commit-repeated");
         }
@@ -237,6 +265,9 @@ impl Cursors {
 
     /// Checks the generation of a commit, its expected position, and its new position.
     fn check_commit(&self, name: &str, commit: &stored::CommitCursor, range: OffsetRange) -> Result<(), CursorRefusal> {
+        if self.queues.contains(name) {
+            return Err(CursorRefusal::OfQueue);
+        }
         let current = self.known.get(name).map(|known| &known.cursor);
         let generation = current.map_or(0, |cursor| cursor.generation);
         if commit.generation < generation {
@@ -285,12 +316,7 @@ impl Cursors {
             cursor.of = log(commit.of);
             cursor.generation = commit.generation;
             cursor.metadata = commit.metadata;
-            if commit.request_id != 0 {
-                if known.recent.len() == REMEMBERED_COMMITS {
-                    known.recent.pop_front();
-                }
-                known.recent.push_back(commit.request_id);
-            }
+            known.remember(commit.request_id);
         });
     }
 
@@ -316,6 +342,10 @@ impl Cursors {
         if let Some(until) = holds::expiry(&known.cursor) {
             self.holding.insert((until, name.clone()));
         }
+        if let Some(queue) = &known.queue {
+            self.queues.insert(name.clone());
+            self.unfinished += queue.unfinished();
+        }
         self.known.insert(name, known);
         assert_eq!(self.known.len(), self.by_time.len(), "every cursor is in the order of times once");
     }
@@ -325,6 +355,10 @@ impl Cursors {
         self.bytes -= bytes_of(&name, &known.cursor);
         if let Some(until) = holds::expiry(&known.cursor) {
             self.holding.remove(&(until, name.clone()));
+        }
+        if let Some(queue) = &known.queue {
+            self.queues.remove(&name);
+            self.unfinished -= queue.unfinished();
         }
         self.by_time.remove(&(known.cursor.committed_at, name));
         Some(known)

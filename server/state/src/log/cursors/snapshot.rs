@@ -3,12 +3,13 @@
 use std::ops::RangeInclusive;
 
 use quipu_formats::stored;
-use quipu_protocol::{LogId, Offset, Timestamp};
+use quipu_protocol::{CursorName, LogId, Offset, OffsetRange, QueueName, Timestamp};
 use quipu_raft::machine::MachineError;
 use quipu_raft::types::{Cursor, CursorHold, HoldState};
 
 use super::holds::{self, MAX_HOLDS};
-use super::{Cursors, Known, MAX_CURSORS, REMEMBERED_COMMITS, log};
+use super::{Cursors, Known, MAX_CURSORS, MAX_QUEUES, REMEMBERED_COMMITS, log};
+use crate::log::queue::Queue;
 
 /// Upper bound of the size of a log's cursor commands. Larger values are corrupt.
 const MAX_WRITTEN_BYTES: u64 = 1 << 62;
@@ -19,7 +20,7 @@ const MAX_HOLD_NUMBER: u64 = 1 << 62;
 impl Cursors {
     /// Writes the cursors into a snapshot, by name.
     pub(crate) fn snapshot(&self, snapshot: &mut stored::LogState) {
-        let cursor = |(name, Known { cursor, recent, is_carried }): (&String, &Known)| stored::Cursor {
+        let cursor = |(name, Known { cursor, recent, is_carried, queue }): (&String, &Known)| stored::Cursor {
             name: name.clone(),
             position: cursor.position.map(Offset::get),
             of: cursor.of.map_or(0, LogId::get),
@@ -29,6 +30,7 @@ impl Cursors {
             recent: recent.iter().copied().collect(),
             owner: cursor.owner.clone(),
             is_carried: *is_carried,
+            queue: queue.as_deref().map(Queue::snapshot),
             hold: cursor.hold.map(|CursorHold { number, ms, state, is_shared }| stored::CursorHold {
                 number,
                 ms,
@@ -63,7 +65,10 @@ impl Cursors {
                 Ok(state) => Ok(CursorHold { number: hold.number, ms: hold.ms, state, is_shared: hold.is_shared }),
                 Err(error) => Err(refuse(format!("the hold of {:?}: {error}", cursor.name))),
             };
+            let range = OffsetRange::new(Offset::new(state.start), Offset::new(state.end));
+            let queue = cursor.queue.map(|queue| Queue::from_snapshot(queue, range)).transpose()?;
             let known = Known {
+                queue: queue.map(Box::new),
                 cursor: Cursor {
                     hold: cursor.hold.map(decode).transpose()?,
                     position: cursor.position.map(Offset::new),
@@ -79,7 +84,24 @@ impl Cursors {
             cursors.insert(cursor.name, known);
         }
         cursors.check_holds(state.start..=state.end)?;
+        cursors.check_queues()?;
         Ok(cursors)
+    }
+
+    /// Checks that the queues of a snapshot agree with their cursors.
+    fn check_queues(&self) -> Result<(), MachineError> {
+        if self.queues.len() > MAX_QUEUES {
+            return Err(refuse(format!("{} queues", self.queues.len())));
+        }
+        for (name, queue) in self.queues() {
+            let cursor = &self.known[name].cursor;
+            let is_named = name.strip_prefix(CursorName::QUEUES).is_some_and(|name| name.parse::<QueueName>().is_ok());
+            let is_at_position = cursor.of.is_none() && cursor.position == Some(queue.position());
+            if !is_named || !is_at_position || queue.number > self.last_hold {
+                return Err(refuse(format!("{name:?} cannot be the position of the queue {}", queue.number)));
+            }
+        }
+        Ok(())
     }
 
     /// Checks the holds of a snapshot whose log has these `positions`.

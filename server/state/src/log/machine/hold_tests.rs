@@ -1,6 +1,6 @@
 //! Holds together with the rest of a log: trims, time and snapshots.
 
-use quipu_protocol::CursorRefusal;
+use quipu_protocol::{ClusterLevel, CursorRefusal};
 use quipu_raft::types::{BatchOutcome, HoldState, Trimmed};
 use stored::OnHolds;
 use stored::cursor_command::Action;
@@ -35,8 +35,13 @@ impl Story {
     }
 
     pub(super) fn run(&mut self, command: Command) -> LogReply {
-        let command =
-            stored::LogCommand { stamp: self.now, command: Some(command), steady_ms: u64::MAX, ..Default::default() };
+        let command = stored::LogCommand {
+            level: ClusterLevel::LATEST.get(),
+            stamp: self.now,
+            command: Some(command),
+            steady_ms: u64::MAX,
+            ..Default::default()
+        };
         self.index += 1;
         let reply = self.log.apply(id(self.index), &command.encode_to_vec().into()).unwrap();
         let mut copy = LogMachine::new();

@@ -5,8 +5,8 @@
 //! - Time is the log's own ([`GroupTime`]), made of the stamps that leaders put into
 //!   commands. No clock is read.
 //!
-//! [`apply`](Machine::apply) passes each command to the module of its name: `append`, `trim`, `checkpoints`, `archive`
-//! or `restore`. `retention` and `rewrite_plan` change nothing: a leader uses them to decide which commands to propose.
+//! [`apply`](Machine::apply) passes each command to the module of its name: `append`, `trim`, `queues`, `checkpoints`,
+//! `archive` or `restore`. `retention` and `rewrite_plan` change nothing: a leader uses them to decide which commands to propose.
 //!
 //! The *compaction point* is the entry up to which a snapshot replaces the Raft log, so that entries can be purged. It
 //! is unrelated to *key compaction*, which removes superseded records and is planned in `rewrite_plan`.
@@ -14,6 +14,7 @@
 mod append;
 mod archive;
 mod checkpoints;
+mod queues;
 mod restore;
 mod retained;
 pub(super) mod retention;
@@ -36,7 +37,7 @@ use quipu_protocol::lossless::{self, Undecodable};
 use quipu_protocol::{CheckpointId, Offset, OffsetRange, ProducerEpoch, ProducerId, Sequence, Timestamp, WriterEpoch};
 use quipu_raft::clocks::Stamp;
 use quipu_raft::machine::{CompactionPoint, GroupLevel, GroupTime, Machine, MachineError, NodeLevel, Purgeable, Row};
-use quipu_raft::types::{CommandOutcome, Hold, ImportRefusal, LogReply};
+use quipu_raft::types::{CommandOutcome, CursorAnswer, Hold, ImportRefusal, LogReply};
 use quipu_storage::Kv;
 use quipu_storage::journal::{EntryId, ReplicaKey};
 
@@ -342,8 +343,12 @@ impl LogMachine {
         let mut outcomes = Vec::with_capacity(commands.len());
         for command in commands {
             self.cursors.count(command.encoded_len());
-            let action = command.action.ok_or_else(|| unknown("a command to a cursor"))?;
-            let outcome = self.cursors.run(command.cursor, action, &command.user, self.range(), self.time.now());
+            let outcome = match command.action.ok_or_else(|| unknown("a command to a cursor"))? {
+                stored::cursor_command::Action::Queue(to_queue) => {
+                    Ok(CursorAnswer::Queue(self.run_queue_command(&command.cursor, to_queue, &command.user)?))
+                }
+                action => self.cursors.run(command.cursor, action, &command.user, self.range(), self.time.now()),
+            };
             outcomes.push(outcome);
         }
         Ok(outcomes)
@@ -493,6 +498,12 @@ impl Machine for LogMachine {
     fn has_records(command: &Bytes) -> bool {
         let command = stored::LogCommand::decode(command.clone()).ok().and_then(|command| command.command);
         let Some(stored::log_command::Command::Append(append)) = command else { return false };
+        // Workers have to go on while a disk is full, because only finished jobs can be trimmed.
+        let is_to_queue =
+            |command: &stored::CursorCommand| matches!(command.action, Some(stored::cursor_command::Action::Queue(_)));
+        if append.batches.is_empty() && append.commands.iter().any(is_to_queue) {
+            return false;
+        }
         // An entry with only the marker of a transaction does not count as records. It has to be accepted on a full
         // disk, because no trim passes an open transaction.
         !matches!(&append.batches[..], [batch] if BatchKind::of(batch) == BatchKind::Control)
@@ -554,5 +565,7 @@ mod checkpoint_tests;
 mod cursor_tests;
 #[cfg(test)]
 pub(super) mod hold_tests;
+#[cfg(test)]
+mod queue_tests;
 #[cfg(test)]
 mod tests;

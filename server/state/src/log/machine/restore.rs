@@ -16,6 +16,7 @@ use quipu_raft::types::{HoldState, LogReply};
 
 use super::{LogMachine, check_id_headroom};
 use crate::log::cursors::Cursors;
+use crate::log::queue::{self, Queue};
 use crate::log::writer::Writer;
 
 impl LogMachine {
@@ -63,6 +64,7 @@ impl LogMachine {
         self.cursors.snapshot(&mut state);
         for cursor in &mut state.cursors {
             cursor.committed_at = self.time.by_clock(Timestamp::new(cursor.committed_at)).get();
+            cursor.queue = self.cursors.queue(&cursor.name).map(Queue::export);
         }
         if let Some(earlier) = earlier {
             state.cursors = carried_or_earlier(state.cursors, &earlier.cursors);
@@ -151,6 +153,9 @@ impl LogMachine {
         if reads_own_log(cursor) && has_active_hold {
             // An active hold must not lie before the log's start.
             cursor.position = cursor.position.map(|position| position.max(self.start.get()));
+        }
+        if let Some(queue) = &mut cursor.queue {
+            cursor.position = Some(queue::adopt(queue, self.range(), &import.user).get());
         }
         // The expiry of the cursor and of its hold is counted from the restore.
         cursor.committed_at = self.time.now().get();

@@ -13,7 +13,7 @@ impl LogMachine {
     ///    user was deleted.
     /// 2. If there are any, the command decides: nothing is trimmed, or only the records before the first hold are, or
     ///    the trim is forced.
-    /// 3. Move the start, and end the holds and checkpoints before it.
+    /// 3. Move the start, and end the holds and checkpoints before it. Queues give up their records before it.
     pub(super) fn trim(&mut self, trim: &stored::Trim) -> LogReply {
         let mut to = Offset::new(trim.to).min(self.stable_end());
         let oversized_before = Offset::new(trim.past_before);
@@ -48,6 +48,7 @@ impl LogMachine {
             let state = if *offset < oversized_before { HoldState::TooManyBytes } else { HoldState::Trimmed };
             self.cursors.end_hold(cursor, state);
         }
+        self.cursors.trim_queues(self.start);
         LogReply::Trim(Trimmed { range: self.range(), ended: holds })
     }
 

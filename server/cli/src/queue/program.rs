@@ -1,0 +1,120 @@
+//! One run of the program that `quipu queue work` starts for a job.
+
+use std::ffi::{OsStr, OsString};
+use std::io::{self, Write as _};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::process::ExitStatusExt as _;
+use std::process::{ExitStatus, Stdio};
+
+use futures_util::FutureExt as _;
+use quipu_sdk::{Bytes, Job, Queue};
+use rustix::process::{Pid, Signal, kill_process_group};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::process::{Child, Command};
+
+/// Maximum size of a key that the program gets, in bytes. A system limits the size of a process's environment.
+const MAX_KEY_BYTES: usize = 4 << 10;
+
+/// Number of the last bytes of standard error that are searched for the reason of a failure.
+const ERROR_TAIL_BYTES: usize = 1 << 10;
+
+/// A running program. Dropping it kills the program, and the processes that it has started.
+///
+/// It has a process group of its own, so that Ctrl-C reaches only the worker, which lets its jobs finish.
+pub(super) struct Program {
+    child: Child,
+    input: Bytes,
+}
+
+/// The end of a program.
+pub(super) struct Exit {
+    pub(super) status: ExitStatus,
+    /// The last line that it has written to standard error; empty if there is none.
+    last_error: String,
+}
+
+impl Program {
+    /// Starts `command`, a program and its arguments, for `job`.
+    pub(super) fn start(command: &[OsString], queue: &Queue, job: &Job) -> io::Result<Self> {
+        let (program, arguments) = command.split_first().expect("the command line requires a program");
+        let mut command = Command::new(program);
+        command.args(arguments).stdin(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
+        command.env("JOB_LOG", queue.log().as_str());
+        command.env("JOB_QUEUE", queue.name().as_str());
+        command.env("JOB_OFFSET", job.offset.to_string());
+        command.env("JOB_ATTEMPT", job.attempt().to_string());
+        match job.key.as_ref().filter(|key| key.len() <= MAX_KEY_BYTES && !key.contains(&0)) {
+            Some(key) => command.env("JOB_KEY", OsStr::from_bytes(key)),
+            None => command.env_remove("JOB_KEY"),
+        };
+        Ok(Self { child: command.spawn()?, input: job.value.clone().unwrap_or_default() })
+    }
+
+    /// Writes the job's value to the program, passes its standard error on, and waits for its end.
+    pub(super) async fn wait(&mut self) -> io::Result<Exit> {
+        let mut stdin = self.child.stdin.take().expect("standard input is a pipe");
+        let mut stderr = self.child.stderr.take().expect("standard error is a pipe");
+        let input = &self.input;
+        let mut feed = Box::pin(
+            async move {
+                // A program need not read its input.
+                let _ = stdin.write_all(input).await;
+            }
+            .fuse(),
+        );
+        let mut tail = Vec::new();
+        let mut buffer = [0; 8 << 10];
+        let mut is_open = true;
+        // A process that the program has left behind may keep the pipe open. So the end of the pipe is not awaited, but its
+        // content is read before the program's end is noticed.
+        let status = loop {
+            tokio::select! {
+                biased;
+                read = stderr.read(&mut buffer), if is_open => match read {
+                    Ok(0) | Err(_) => is_open = false,
+                    Ok(length) => pass_on(&buffer[..length], &mut tail),
+                },
+                status = self.child.wait() => break status?,
+                () = &mut feed => {}
+            }
+        };
+        let tail = String::from_utf8_lossy(&tail);
+        let last_error = tail.lines().map(str::trim).rfind(|line| !line.is_empty()).unwrap_or_default();
+        Ok(Exit { status, last_error: last_error.replace(char::is_control, " ") })
+    }
+}
+
+impl Drop for Program {
+    fn drop(&mut self) {
+        // The child has an id until its end was awaited. Afterwards another process may get that id.
+        let group = self.child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
+        if let Some(group) = group {
+            // The processes may have ended by themselves.
+            let _ = kill_process_group(group, Signal::KILL);
+        }
+    }
+}
+
+impl Exit {
+    /// Describes the end in a few words, such as `exit code 1`.
+    pub(super) fn summary(&self) -> String {
+        match (self.status.code(), self.status.signal()) {
+            (Some(code), _) => format!("exit code {code}"),
+            (None, Some(signal)) => format!("killed by signal {signal}"),
+            (None, None) => self.status.to_string(),
+        }
+    }
+
+    /// Describes the end for a dead letter, with the program's last words.
+    pub(super) fn reason(&self) -> String {
+        if self.last_error.is_empty() { self.summary() } else { format!("{}: {}", self.summary(), self.last_error) }
+    }
+}
+
+/// Writes `bytes` to standard error, and keeps the last ones in `tail`.
+fn pass_on(bytes: &[u8], tail: &mut Vec<u8>) {
+    // The job does not depend on anybody reading that.
+    let _ = io::stderr().write_all(bytes);
+    tail.extend_from_slice(bytes);
+    tail.drain(..tail.len().saturating_sub(ERROR_TAIL_BYTES));
+}

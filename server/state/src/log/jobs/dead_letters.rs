@@ -1,0 +1,316 @@
+//! Writes the dead letters of a queue to their log, exactly once.
+//!
+//! ```text
+//!   the queue's log                                     the dead-letter log
+//!   dead letters 7, 8, 9 ──── a batch with 7 to 10 ───▶ its cursor for the queue is at 7: one entry
+//!                                                       appends the batch, and moves the cursor to 10
+//!   they are finished ◀────── stored up to 10 ─────────
+//! ```
+//!
+//! The queue numbers its dead letters, and keeps each one unfinished until the dead-letter log has it. That log counts
+//! them in a cursor, whose commit the append carries. After a crash between the two steps, the next leader sends the same
+//! letters again. The cursor has then passed them, so the answer comes without a second append.
+
+use std::sync::{Arc, OnceLock, Weak};
+
+use bytes::Bytes;
+use quipu_formats::peer::StoreDeadLettersRequest;
+use quipu_formats::stored::commit_cursor::Expected;
+use quipu_formats::stored::{self, dead_letter::Cause};
+use quipu_protocol::batch::{self, BatchBuilder, BatchLimits, Compression, Header, Record};
+use quipu_protocol::environment::BoxFuture;
+use quipu_protocol::queues::headers;
+use quipu_protocol::{CursorName, LogConfig, LogId, LogName, Offset, QueueName, Timestamp, point};
+use tokio::sync::Semaphore;
+
+use super::pages::{Content, PageReader, size_of_record};
+use super::proposals::{QueueAction, QueueCommands};
+use super::requests::is_for;
+use crate::log::queue::{Job, Stage};
+use crate::log::{AppendConditions, BatchRefusal, LogReplica, LogView, Timestamps, check_batch};
+
+/// Maximum number of dead letters in one batch.
+const MAX_LETTERS: usize = 500;
+
+/// Maximum size of a batch with several dead letters, in bytes.
+const MAX_BATCH_BYTES: usize = 1 << 20;
+
+/// Maximum number of batches that the logs of one node build or send at a time.
+const MAX_CONCURRENT_BATCHES: usize = 16;
+
+/// A dead-letter log, as the catalog describes it.
+#[derive(Clone, Debug)]
+pub struct DeadLetterLog {
+    /// Its id.
+    pub id: LogId,
+    /// Its settings.
+    pub config: LogConfig,
+    /// Name of the log that sends the dead letters.
+    pub source: LogName,
+}
+
+/// Takes dead letters to the leader of their log, on any node. Its errors are texts for an operator.
+pub trait DeadLetterCarrier: Send + Sync {
+    /// Finds the log `name` for the dead letters of the log `source`, and checks that `user` may append to it.
+    fn find(&self, source: LogId, name: &LogName, user: &str) -> Result<DeadLetterLog, String>;
+
+    /// Makes one attempt to pass `letters` to [`LogReplica::store_dead_letters`] on the log's leader.
+    fn carry(self: Arc<Self>, letters: StoreDeadLettersRequest) -> BoxFuture<'static, Result<u64, String>>;
+}
+
+/// The access of a node's logs to its [`DeadLetterCarrier`]. Clones share it. Without a carrier, dead letters wait.
+#[derive(Clone, derive_more::Debug)]
+#[debug("DeadLetterAccess")]
+pub struct DeadLetterAccess {
+    carrier: Arc<OnceLock<Weak<dyn DeadLetterCarrier>>>,
+    turns: Arc<Semaphore>,
+}
+
+impl Default for DeadLetterAccess {
+    fn default() -> Self {
+        Self { carrier: Arc::default(), turns: Arc::new(Semaphore::new(MAX_CONCURRENT_BATCHES)) }
+    }
+}
+
+impl DeadLetterAccess {
+    /// Sets the carrier. It is created after the logs' options, because it uses the node's replicas.
+    ///
+    /// # Panics
+    /// If there is one already.
+    pub fn set_carrier(&self, carrier: Weak<dyn DeadLetterCarrier>) {
+        assert!(self.carrier.set(carrier).is_ok(), "a node has one carrier of dead letters");
+    }
+}
+
+/// The oldest dead letters of a queue, as of one moment.
+pub(super) struct Unstored {
+    queue: QueueName,
+    number: u64,
+    log: LogName,
+    user: String,
+    /// In the order of their sequences. Not empty.
+    letters: Vec<Letter>,
+}
+
+struct Letter {
+    offset: Offset,
+    attempts: u32,
+    sequence: u64,
+    cause: Cause,
+    reason: String,
+}
+
+impl Unstored {
+    /// Returns the dead letters of the queue of `cursor`; `None` if it has none.
+    pub(super) fn of(log: &LogView, cursor: &str) -> Option<Self> {
+        log.state.view(|log| {
+            let queue = log.cursors().queue(cursor)?;
+            let letters: Vec<Letter> = queue.dead_letters().take(MAX_LETTERS).map(Letter::of).collect();
+            if letters.is_empty() {
+                return None;
+            }
+            Some(Self {
+                queue: cursor.strip_prefix(CursorName::QUEUES)?.parse().ok()?,
+                number: queue.number,
+                log: queue.config().dead_letters_go_to().ok()??,
+                user: queue.dead_letter_user.clone(),
+                letters,
+            })
+        })
+    }
+}
+
+impl Letter {
+    fn of((offset, job): (Offset, &Job)) -> Self {
+        let Stage::Dead { sequence, cause, reason } = job.stage.clone() else { unreachable!("the job is dead") };
+        Self { offset, attempts: job.attempts, sequence, cause, reason }
+    }
+
+    /// Returns the record for the dead-letter log: the `job`, if it is readable, with headers for its origin and its end.
+    fn to_record(&self, job: Option<&Record>, source: &LogName, queue: &QueueName, now: Timestamp) -> Record {
+        let empty = Record { timestamp: now, key: None, value: None, headers: Vec::new() };
+        let mut record = job.map_or(empty, |job| Record { timestamp: now, ..job.clone() });
+        record
+            .headers
+            .retain(|header| !header.key.starts_with(headers::DEAD_LETTER) && header.key != headers::ONLY_QUEUE);
+        let mut add =
+            |key: &str, value: String| record.headers.push(Header { key: key.to_owned(), value: Some(value.into()) });
+        add(headers::LOG, source.to_string());
+        add(headers::QUEUE, queue.to_string());
+        add(headers::OFFSET, self.offset.to_string());
+        if let Some(job) = job {
+            add(headers::TIMESTAMP, job.timestamp.get().to_string());
+        }
+        add(headers::ATTEMPTS, self.attempts.to_string());
+        let cause = match self.cause {
+            Cause::Rejected => "rejected",
+            Cause::Released => "released",
+            Cause::TimedOut => "timed-out",
+        };
+        add(headers::CAUSE, cause.to_owned());
+        if !self.reason.is_empty() {
+            add(headers::REASON, self.reason.clone());
+        }
+        record
+    }
+}
+
+/// The sending side, on the leader of the queue's log.
+pub(super) struct DeadLetterSender<'a> {
+    pub(super) log: &'a LogView,
+    pub(super) pages: &'a PageReader,
+    pub(super) commands: &'a QueueCommands,
+}
+
+impl DeadLetterSender<'_> {
+    /// Makes one attempt to store the first of the `unstored` letters, and to finish them. The error is a text for an
+    /// operator.
+    pub(super) async fn store(&self, unstored: &Unstored) -> Result<(), String> {
+        let access = &self.commands.waiting.options().dead_letters;
+        let carrier = access.carrier.get().and_then(Weak::upgrade).ok_or("the node is not running")?;
+        let source = self.log.key().group;
+        let target = carrier.find(source, &unstored.log, &unstored.user)?;
+        let turn = access.turns.acquire().await;
+        let (records, mut end) = self.read(unstored, &target).await?;
+        if !records.is_empty() {
+            let request = StoreDeadLettersRequest {
+                log: target.id.get(),
+                source: source.get(),
+                queue: unstored.number,
+                first: unstored.letters[0].sequence,
+                end,
+                batch: encode(&records, &target.config, &unstored.log)?,
+                user: unstored.user.clone(),
+                ..StoreDeadLettersRequest::default()
+            };
+            end = carrier.carry(request).await?;
+            point!("dead-letters-carried");
+        }
+        drop(turn);
+
+        let cursor = unstored.queue.cursor();
+        let issued_end =
+            self.log.state.view(|log| log.cursors().queue(cursor.as_str()).map(|queue| queue.dead_letter_end()));
+        if issued_end.is_some_and(|issued_end| end > issued_end) {
+            let cursor = counting_cursor(source.get(), unstored.number);
+            return Err(format!("the cursor {cursor} of {} counts too many dead letters: delete it", unstored.log));
+        }
+        let stored = QueueAction::DeadLettersStored(stored::DeadLettersStored { number: unstored.number, end });
+        self.commands.run(cursor.as_str(), stored, "").await.map_err(|error| error.to_string())?;
+        Ok(())
+    }
+
+    /// Returns the records of as many letters as fit into one batch, and the sequence after the last of these letters.
+    ///
+    /// A letter gets no record if its offset has no job. That happens if a lock expires before the leader has corrected it.
+    async fn read(&self, unstored: &Unstored, target: &DeadLetterLog) -> Result<(Vec<Record>, u64), String> {
+        let max_bytes = max_batch_bytes(&target.config).min(MAX_BATCH_BYTES);
+        let now = self.commands.clock.wall();
+        let mut records = Vec::new();
+        let mut bytes = 0;
+        let mut end = 0;
+        for letter in &unstored.letters {
+            let page = self.pages.page(self.log, letter.offset).await;
+            let page = page.map_err(|error| format!("the job at offset {} cannot be read: {error}", letter.offset))?;
+            let to_record = |job| letter.to_record(job, &target.source, &unstored.queue, now);
+            let record = match page.content(letter.offset) {
+                Content::Record(stored) if is_for(&unstored.queue, &stored.record) => {
+                    Some(to_record(Some(&stored.record)))
+                }
+                Content::Unreadable(_) => Some(to_record(None)),
+                Content::Record(_) | Content::Gap { .. } => None,
+            };
+            bytes += record.as_ref().map_or(0, size_of_record);
+            if bytes > max_bytes && !records.is_empty() {
+                break;
+            }
+            records.extend(record);
+            end = letter.sequence + 1;
+            self.pages.on_used(self.log, &page, letter.offset.next());
+        }
+        Ok((records, end))
+    }
+}
+
+/// Encodes `records` for the log `name` with `config`. They are compressed only if the log accepts them in no other way.
+fn encode(records: &[Record], config: &LogConfig, name: &LogName) -> Result<Bytes, String> {
+    let max_bytes = max_batch_bytes(config);
+    let mut smallest = usize::MAX;
+    for codec in [Compression::None, Compression::Zstd, Compression::Lz4, Compression::Gzip, Compression::Snappy] {
+        if !config.codecs.contains(codec) {
+            continue;
+        }
+        let mut builder = BatchBuilder::new(codec);
+        for record in records {
+            builder.push(record).map_err(|error| error.to_string())?;
+        }
+        let batch = builder.finish(None).map_err(|error| error.to_string())?;
+        if batch.len() <= max_bytes {
+            return Ok(batch);
+        }
+        smallest = smallest.min(batch.len());
+    }
+    Err(format!(
+        "a dead letter has {smallest} bytes, and {name} accepts {max_bytes}: run `quipu log alter {name} --max-batch-bytes \
+         {smallest}`"
+    ))
+}
+
+fn max_batch_bytes(config: &LogConfig) -> usize {
+    config.max_batch_bytes.map_or(usize::MAX, |bytes| bytes as usize)
+}
+
+/// Name of the cursor in which a dead-letter log counts the dead letters of the queue `number` of the log `source`.
+fn counting_cursor(source: u64, number: u64) -> String {
+    format!("{}{source}/{number}", CursorName::DEAD_LETTERS)
+}
+
+impl LogReplica {
+    /// Appends dead letters to this log, unless it has some of them. Returns the sequence before which it has all dead
+    /// letters of their queue. That is beyond the first one of the request.
+    ///
+    /// # Errors
+    /// A text for an operator. The request may be repeated, whatever has happened.
+    pub async fn store_dead_letters(&self, letters: StoreDeadLettersRequest) -> Result<u64, String> {
+        let cursor = counting_cursor(letters.source, letters.queue);
+        let counted = self.local_cursors(|cursors| cursors.get(&cursor).and_then(|cursor| cursor.position));
+        if let Some(counted) = counted.filter(|counted| counted.get() > letters.first) {
+            point!("dead-letters-repeated");
+            return Ok(counted.get());
+        }
+        let settings = self.settings();
+        check_accepts(&settings, &letters.batch, self.inner.environment.clock.wall())?;
+
+        // If this replica's count is outdated, the log refuses the commit, and with it the batch.
+        let expected = counted.map_or(Expected::NoPosition(stored::Blank {}), |at| Expected::PositionIs(at.get()));
+        let commit = stored::CommitCursor {
+            position: letters.end,
+            of: letters.source,
+            expected: Some(expected),
+            ..Default::default()
+        };
+        let conditions = AppendConditions {
+            cursors: vec![stored::CarriedCommit { cursor, commit: Some(commit) }],
+            user: letters.user.parse().ok(),
+            timestamps: if settings.append_time { Timestamps::OfAppend } else { Timestamps::OfProducer },
+            ..AppendConditions::default()
+        };
+        self.append_for(letters.batch, conditions, None).await.map_err(|error| error.to_string())?;
+        Ok(letters.end)
+    }
+}
+
+/// Checks a batch of dead letters against the `settings` of their log.
+fn check_accepts(settings: &LogConfig, batch: &Bytes, now: Timestamp) -> Result<(), String> {
+    if settings.restoring.is_some() {
+        return Err("the log is being restored".to_owned());
+    }
+    // The sender has decoded these records within its own limit.
+    let limits = BatchLimits { max_batch_bytes: usize::MAX, max_decompressed_bytes: 1 << 30, check_records: true };
+    let inspected = batch::inspect(batch, &limits).map_err(|error| error.to_string())?;
+    check_batch(settings, &inspected.header, inspected.oldest, now).map_err(|refusal| refusal.to_string())?;
+    if inspected.lacks_key && settings.is_compacted() {
+        return Err(BatchRefusal::NoKey.to_string());
+    }
+    Ok(())
+}
