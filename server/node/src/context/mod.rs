@@ -22,8 +22,7 @@ use quipu_raft::group::Resources;
 use quipu_raft::machine::NodeLevel;
 use quipu_raft::peers::{GroupNetwork, LinkLimits, Peers};
 use quipu_state::catalog::{Catalog, CatalogLog};
-use quipu_state::log::DeadLetterAccess;
-use quipu_state::log::LogMachine;
+use quipu_state::log::{DeadLetterAccess, LogMachine, LogOptions};
 use quipu_storage::disk::read_whole_file;
 use quipu_storage::identity::{self, IdentityError};
 use quipu_storage::journal::{Damage, DamagedPart, EntryId, Journal, OpenError, Owner, ReplicaKey};
@@ -53,7 +52,6 @@ pub(crate) struct NodeContext {
     identity: IdentityFile,
     progress: Progress,
     waiting_nodes: WaitingNodes,
-    dead_letters: DeadLetterAccess,
     /// The tasks that were started with [`spawn`](Self::spawn). Dropping a task cancels it.
     tasks: Mutex<Vec<Task>>,
 }
@@ -145,10 +143,12 @@ impl NodeContext {
         }
         let mut damages = recovered.damage.iter().map(|(_, damage)| *damage);
         let unattributed_damage = damages.find(|damage| damage.part == DamagedPart::Unattributed);
+        // Nodes in one process may have clones of one configuration, and each needs its own way to other logs.
+        let config =
+            NodeConfig { log: LogOptions { dead_letters: DeadLetterAccess::default(), ..config.log }, ..config };
         Ok(Arc::new(Self {
             progress: Progress::new(config.node),
             waiting_nodes: WaitingNodes::default(),
-            dead_letters: DeadLetterAccess::default(),
             unattributed_damage,
             activity: Arc::new(JournalActivity::new(Arc::clone(&environment.clock))),
             config,
@@ -188,10 +188,6 @@ impl NodeContext {
 
     pub(crate) fn waiting_nodes(&self) -> &WaitingNodes {
         &self.waiting_nodes
-    }
-
-    pub(crate) fn dead_letters(&self) -> &DeadLetterAccess {
-        &self.dead_letters
     }
 
     pub(crate) fn peers(&self) -> &Arc<Peers> {

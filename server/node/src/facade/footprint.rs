@@ -50,7 +50,7 @@ impl RaftNode {
         gauges.push(self.parts.chunk_replication.chunks().calls());
         gauges.push(self.parts.chunk_replication.chunks().served_calls());
         gauges.extend(self.parts.replicas.gauges());
-        gauges.push(self.parts.transactions.gauge());
+        gauges.push(self.parts.couriers.transactions.gauge());
         gauges
     }
 

@@ -98,7 +98,7 @@ impl Components {
         if self.replicas.archives().has_store() {
             self.context.spawn("tier-watch", self.tiers().watch());
         }
-        self.context.spawn("transactions", Arc::clone(&self.transactions).run());
+        self.context.spawn("transactions", Arc::clone(&self.couriers.transactions).run());
         // Kafka's clients ask about the peers, and with TLS the audit log needs a route to each of them.
         let serves_kafka = !self.context.config().bootstrap.kafka_endpoints.is_empty();
         let uses_tls = self.context.peers().environment().tls.is_some();

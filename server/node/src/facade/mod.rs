@@ -94,11 +94,16 @@ struct Components {
     readiness: Arc<Readiness>,
     leaders: Arc<Leaders>,
     reports: Arc<Reports>,
-    transactions: Arc<Transactions>,
-    dead_letters: Arc<DeadLetters>,
+    couriers: Couriers,
     topology: Topology,
     /// Set once the program has mounted a console.
     page_handler: OnceLock<PageHandler>,
+}
+
+/// The components that take something from the leader of one group to that of another.
+struct Couriers {
+    transactions: Arc<Transactions>,
+    dead_letters: Arc<DeadLetters>,
 }
 
 /// The components that add and remove nodes and replicas.
@@ -156,7 +161,7 @@ impl Components {
         ));
         let dead_letters =
             Arc::new(DeadLetters::new(context.clone(), catalog.clone(), replicas.clone(), leaders.clone()));
-        context.dead_letters().set_carrier(Arc::<DeadLetters>::downgrade(&dead_letters));
+        context.config().log.dead_letters.set_carrier(Arc::<DeadLetters>::downgrade(&dead_letters));
         let members = Arc::new(Members::new(context.clone(), catalog.clone(), table.clone(), reports.clone()));
         let placement = Arc::new(Placement::new(
             context.clone(),
@@ -185,8 +190,7 @@ impl Components {
             readiness,
             leaders,
             reports,
-            transactions,
-            dead_letters,
+            couriers: Couriers { transactions, dead_letters },
             topology: Topology { members, placement, repair },
             page_handler: OnceLock::new(),
         }
@@ -252,7 +256,7 @@ impl RaftNode {
 
     /// Steps of transactions that involve other groups.
     pub fn transactions(&self) -> &Transactions {
-        &self.parts.transactions
+        &self.parts.couriers.transactions
     }
 
     /// The search for the leaders of logs and coordinators.

@@ -187,7 +187,7 @@ impl PeersRpc for PeersService {
     async fn transact(&self, request: Request<TransactRequest>) -> Result<Response<TransactReply>, Status> {
         let request = authenticate(request, |message| &message.from)?;
         Ok(Response::new(match self.admit(request.from.as_ref(), request.to) {
-            Ok(()) => self.parts.transactions.answer(request).await,
+            Ok(()) => self.parts.couriers.transactions.answer(request).await,
             Err(refusal) => TransactReply { refusal: Some(refusal), ..TransactReply::default() },
         }))
     }
@@ -198,7 +198,7 @@ impl PeersRpc for PeersService {
     ) -> Result<Response<StoreDeadLettersReply>, Status> {
         let request = authenticate(request, |message| &message.from)?;
         Ok(Response::new(match self.admit(request.from.as_ref(), request.to) {
-            Ok(()) => self.parts.dead_letters.answer(request).await,
+            Ok(()) => self.parts.couriers.dead_letters.answer(request).await,
             Err(refusal) => StoreDeadLettersReply { refusal: Some(refusal), ..StoreDeadLettersReply::default() },
         }))
     }

@@ -222,7 +222,6 @@ impl Replicas {
         let options = LogOptions {
             settings: log.config,
             archives: self.archives.access(),
-            dead_letters: self.context.dead_letters().clone(),
             exclusive: log.config.writers == Writers::Exclusive,
             clock: Some(self.context.peers().clock().clone()),
             level: self.context.level().clone(),

@@ -20,10 +20,12 @@ mod chunk_owners;
 mod commands;
 mod cursor_requests;
 mod cursors;
+mod dead_letter_access;
 mod errors;
 mod export;
 mod forgotten;
 mod isolation;
+mod job_pages;
 mod jobs;
 mod machine;
 mod markers;
@@ -81,12 +83,12 @@ pub use cursors::{
     CursorTotals, MAX_CARRIED_BYTES, MAX_CARRIED_COMMITS, MAX_CURSOR_METADATA_BYTES, MAX_CURSORS, MAX_HOLDS,
     MAX_QUEUES, REMEMBERED_COMMITS,
 };
+pub use dead_letter_access::{DeadLetterAccess, DeadLetterCarrier, DeadLetterLog};
 pub use errors::{AppendError, CommandError, CursorError, ReadError, TrimError, WriterCommandError};
 pub use forgotten::ForgottenBatch;
 pub use isolation::{Awaited, Isolation, LogRange};
-pub use jobs::{
-    DeadLetterAccess, DeadLetterCarrier, DeadLetterLog, Delivered, DeliveredJob, JobPages, QueueAction, QueueError,
-};
+pub use job_pages::JobPages;
+pub use jobs::{Delivered, DeliveredJob, QueueAction, QueueError};
 pub use machine::{Due, Work};
 pub use machine::{HoldUsage, LogMachine, Retained, Retention};
 pub use offsets::read_offset_row;
@@ -208,7 +210,7 @@ struct Inner {
     /// The way of commands to the log's work queues.
     queues: jobs::QueueCommands,
     /// Reads the records of jobs.
-    pages: Arc<jobs::PageReader>,
+    pages: Arc<job_pages::PageReader>,
     keeper: jobs::Keeper,
     /// Retention task. Runs once the log's configuration limits its size or age.
     retention: Mutex<Option<Task>>,
@@ -264,7 +266,8 @@ impl LogReplica {
             waiting: Arc::clone(&queue),
             clock: Arc::clone(&environment.clock),
         };
-        let pages = Arc::new(jobs::PageReader::new(queue.options().job_pages.clone(), Arc::clone(&environment.tasks)));
+        let pages =
+            Arc::new(job_pages::PageReader::new(queue.options().job_pages.clone(), Arc::clone(&environment.tasks)));
         let keeper = jobs::Keeper::start(view.clone(), Arc::clone(&pages), queues.clone(), environment);
         let inner = Inner {
             queues,

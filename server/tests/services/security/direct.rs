@@ -116,6 +116,13 @@ async fn every_call_without_the_permission_is_denied_and_audited() {
         list_cursors ListCursorsRequest { log: LOG }
         delete_cursor DeleteCursorRequest { log: LOG }
         release_hold ReleaseHoldRequest { log: LOG }
+        create_queue CreateQueueRequest { log: LOG }
+        alter_queue AlterQueueRequest { log: LOG }
+        seek_queue SeekQueueRequest { log: LOG }
+        delete_queue DeleteQueueRequest { log: LOG }
+        list_queues ListQueuesRequest { log: LOG }
+        receive ReceiveRequest { log: LOG }
+        acknowledge AcknowledgeRequest { log: LOG }
         begin_upload BeginUploadRequest { log: LOG }
         put_chunks PutChunksRequest { log: LOG }
         commit_checkpoint CommitCheckpointRequest { log: LOG }

@@ -11,76 +11,25 @@
 //! them in a cursor, whose commit the append carries. After a crash between the two steps, the next leader sends the same
 //! letters again. The cursor has then passed them, so the answer comes without a second append.
 
-use std::sync::{Arc, OnceLock, Weak};
-
 use bytes::Bytes;
 use quipu_formats::peer::StoreDeadLettersRequest;
 use quipu_formats::stored::commit_cursor::Expected;
 use quipu_formats::stored::{self, dead_letter::Cause};
 use quipu_protocol::batch::{self, BatchBuilder, BatchLimits, Compression, Header, Record};
-use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::queues::headers;
-use quipu_protocol::{CursorName, LogConfig, LogId, LogName, Offset, QueueName, Timestamp, point};
-use tokio::sync::Semaphore;
+use quipu_protocol::{CursorName, LogConfig, LogName, Offset, QueueName, Timestamp, point};
 
-use super::pages::{Content, PageReader, size_of_record};
 use super::proposals::{QueueAction, QueueCommands};
 use super::requests::is_for;
+use crate::log::job_pages::{Content, PageReader, size_of_record};
 use crate::log::queue::{Job, Stage};
-use crate::log::{AppendConditions, BatchRefusal, LogReplica, LogView, Timestamps, check_batch};
+use crate::log::{AppendConditions, BatchRefusal, DeadLetterLog, LogReplica, LogView, Timestamps, check_batch};
 
 /// Maximum number of dead letters in one batch.
 const MAX_LETTERS: usize = 500;
 
 /// Maximum size of a batch with several dead letters, in bytes.
 const MAX_BATCH_BYTES: usize = 1 << 20;
-
-/// Maximum number of batches that the logs of one node build or send at a time.
-const MAX_CONCURRENT_BATCHES: usize = 16;
-
-/// A dead-letter log, as the catalog describes it.
-#[derive(Clone, Debug)]
-pub struct DeadLetterLog {
-    /// Its id.
-    pub id: LogId,
-    /// Its settings.
-    pub config: LogConfig,
-    /// Name of the log that sends the dead letters.
-    pub source: LogName,
-}
-
-/// Takes dead letters to the leader of their log, on any node. Its errors are texts for an operator.
-pub trait DeadLetterCarrier: Send + Sync {
-    /// Finds the log `name` for the dead letters of the log `source`, and checks that `user` may append to it.
-    fn find(&self, source: LogId, name: &LogName, user: &str) -> Result<DeadLetterLog, String>;
-
-    /// Makes one attempt to pass `letters` to [`LogReplica::store_dead_letters`] on the log's leader.
-    fn carry(self: Arc<Self>, letters: StoreDeadLettersRequest) -> BoxFuture<'static, Result<u64, String>>;
-}
-
-/// The access of a node's logs to its [`DeadLetterCarrier`]. Clones share it. Without a carrier, dead letters wait.
-#[derive(Clone, derive_more::Debug)]
-#[debug("DeadLetterAccess")]
-pub struct DeadLetterAccess {
-    carrier: Arc<OnceLock<Weak<dyn DeadLetterCarrier>>>,
-    turns: Arc<Semaphore>,
-}
-
-impl Default for DeadLetterAccess {
-    fn default() -> Self {
-        Self { carrier: Arc::default(), turns: Arc::new(Semaphore::new(MAX_CONCURRENT_BATCHES)) }
-    }
-}
-
-impl DeadLetterAccess {
-    /// Sets the carrier. It is created after the logs' options, because it uses the node's replicas.
-    ///
-    /// # Panics
-    /// If there is one already.
-    pub fn set_carrier(&self, carrier: Weak<dyn DeadLetterCarrier>) {
-        assert!(self.carrier.set(carrier).is_ok(), "a node has one carrier of dead letters");
-    }
-}
 
 /// The oldest dead letters of a queue, as of one moment.
 pub(super) struct Unstored {
@@ -167,10 +116,10 @@ impl DeadLetterSender<'_> {
     /// operator.
     pub(super) async fn store(&self, unstored: &Unstored) -> Result<(), String> {
         let access = &self.commands.waiting.options().dead_letters;
-        let carrier = access.carrier.get().and_then(Weak::upgrade).ok_or("the node is not running")?;
+        let carrier = access.carrier().ok_or("the node is not running")?;
         let source = self.log.key().group;
         let target = carrier.find(source, &unstored.log, &unstored.user)?;
-        let turn = access.turns.acquire().await;
+        let turn = access.turn().await;
         let (records, mut end) = self.read(unstored, &target).await?;
         if !records.is_empty() {
             let request = StoreDeadLettersRequest {

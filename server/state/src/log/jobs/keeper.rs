@@ -14,9 +14,9 @@ use quipu_protocol::environment::{Environment, Task};
 use tokio::sync::watch;
 
 use super::dead_letters::{DeadLetterSender, Unstored};
-use super::pages::PageReader;
 use super::proposals::{QueueAction, QueueCommands};
 use crate::log::LogView;
+use crate::log::job_pages::PageReader;
 
 /// Shortest interval between two of the task's entries for timers. Timers that end meanwhile share the next entry.
 const TIMER_INTERVAL: Duration = Duration::from_millis(50);

@@ -18,8 +18,8 @@ use quipu_protocol::{Offset, QueueName, point};
 use quipu_raft::group::BarrierError;
 use quipu_raft::types::{LockedOffset, QueueAnswer, Worked};
 
-use super::pages::{Content, Page, size_of_record};
 use super::proposals::{QueueAction, QueueError};
+use crate::log::job_pages::{Content, Page, size_of_record};
 use crate::log::{LogReplica, ReadError};
 
 /// Maximum number of corrections in one step. Each may skip a page of offsets without records. The worker then gets an

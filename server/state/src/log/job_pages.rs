@@ -14,7 +14,7 @@ use quipu_protocol::batch::{self, BatchError, BatchHeader, BatchKind, Header, Pl
 use quipu_protocol::environment::Spawn;
 use quipu_storage::journal::ReplicaKey;
 
-use crate::log::{LogView, ReadError};
+use super::{LogView, ReadError};
 
 /// Size after which a page ends, in bytes.
 const PAGE_BYTES: usize = 256 << 10;
@@ -182,7 +182,7 @@ impl Default for JobPages {
 }
 
 /// Reads the contents of one log's offsets.
-pub(in crate::log) struct PageReader {
+pub(super) struct PageReader {
     pages: JobPages,
     tasks: Arc<dyn Spawn>,
     /// Held during a read. The workers of one entry need the same page, and only the first one should read it.
@@ -190,7 +190,7 @@ pub(in crate::log) struct PageReader {
 }
 
 impl PageReader {
-    pub(in crate::log) fn new(pages: JobPages, tasks: Arc<dyn Spawn>) -> Self {
+    pub(super) fn new(pages: JobPages, tasks: Arc<dyn Spawn>) -> Self {
         Self { pages, tasks, reading: tokio::sync::Mutex::default() }
     }
 
