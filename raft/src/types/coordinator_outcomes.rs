@@ -143,6 +143,12 @@ pub enum ConsumerRefusal {
     /// The members use the classic protocol.
     #[error("the group's members use group.protocol=classic: join again with the epoch 0")]
     ClassicGroup,
+    /// A request of a consumer names a share group.
+    #[error("the group is a share group: use a share consumer, or choose another id")]
+    ShareGroup,
+    /// A request for a share group names a consumer group.
+    #[error("the group is a consumer group, and no share group: choose another id, or delete it")]
+    NoShareGroup,
 }
 
 outcomes! { CoordinatorAnswer:

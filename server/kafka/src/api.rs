@@ -116,4 +116,11 @@ apis! {
     ConsumerGroupDescribe = 69, consumer_group_describe, in 0..=1, flexible 0..;
     ListConfigResources = 74, list_config_resources, in 0..=1, flexible 0..;
     DescribeTopicPartitions = 75, describe_topic_partitions, in 0..=0, flexible 0..;
+    ShareGroupHeartbeat = 76, share_group_heartbeat, in 1..=1, flexible 0..;
+    ShareGroupDescribe = 77, share_group_describe, in 1..=1, flexible 0..;
+    ShareFetch = 78, share_fetch, in 1..=2, flexible 0..;
+    ShareAcknowledge = 79, share_acknowledge, in 1..=2, flexible 0..;
+    DescribeShareGroupOffsets = 90, describe_share_group_offsets, in 0..=1, flexible 0..;
+    AlterShareGroupOffsets = 91, alter_share_group_offsets, in 0..=0, flexible 0..;
+    DeleteShareGroupOffsets = 92, delete_share_group_offsets, in 0..=0, flexible 0..;
 }

@@ -27,7 +27,7 @@ pub use frame::{RequestHeader, decode_request, decode_response, encode_api_versi
 pub use messages::acls::*;
 pub use messages::credentials::*;
 pub use messages::{cluster::*, groups::*, members::*, offsets::*, records::*, topics::*, transactions::*};
-pub use messages::{placement::*, quorum::*, quotas::*};
+pub use messages::{placement::*, quorum::*, quotas::*, shares::*};
 pub use reader::DecodeError;
 pub use request::Request;
 pub use wire::{Records, Uuid};

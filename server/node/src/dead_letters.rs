@@ -8,7 +8,7 @@ use std::time::Duration;
 use quipu_formats::peer::{StoreDeadLettersReply, StoreDeadLettersRequest};
 use quipu_protocol::access::{Action, Resource};
 use quipu_protocol::environment::BoxFuture;
-use quipu_protocol::{LogId, LogName, UserName};
+use quipu_protocol::{LogId, LogName, QueueName, UserName};
 use quipu_state::catalog::Catalog;
 use quipu_state::log::{DeadLetterCarrier, DeadLetterLog};
 
@@ -34,7 +34,7 @@ pub(crate) struct DeadLetters {
 }
 
 impl DeadLetterCarrier for DeadLetters {
-    fn find(&self, source: LogId, name: &LogName, user: &str) -> Result<DeadLetterLog, String> {
+    fn find(&self, source: LogId, queue: &QueueName, name: &LogName, user: &str) -> Result<DeadLetterLog, String> {
         let found = self.catalog.view(|catalog| {
             let source_log = catalog.logs().get(&source).ok_or("the queue's log was deleted")?;
             if self.context.environment().tls.is_some() {
@@ -45,7 +45,8 @@ impl DeadLetterCarrier for DeadLetters {
             if id == source || log.is_internal() {
                 return Err(format!("{name} cannot be the dead-letter log: choose another with `quipu queue alter`"));
             }
-            Ok(DeadLetterLog { id, config: log.config, source: source_log.name.clone() })
+            let copies_jobs = queue.share_group().is_none_or(|group| catalog.copies_dead_letters(&group));
+            Ok(DeadLetterLog { id, config: log.config, source: source_log.name.clone(), copies_jobs })
         });
         found.ok_or("the node has no catalog yet")?
     }

@@ -23,6 +23,7 @@
 //! | `reports` | the status of the node, its logs and its cluster |
 //! | `transactions` | calls between coordinators and participants; markers and timeouts |
 //! | `dead_letters` | the way of dead letters from the leader of a queue to that of their log |
+//! | `queue_tasks` | the administration of queues in many logs, wherever these are led |
 //! | `members` | nodes that join, and replacements of disks and replicas |
 //! | `placement` | drains and removals of nodes, moves of replicas, and elections of preferred leaders |
 //! | `repair` | damaged replicas |
@@ -47,6 +48,7 @@ mod leadership;
 mod members;
 mod membership_plan;
 mod placement;
+mod queue_tasks;
 mod readiness;
 mod reconcile_queue;
 mod reconciler;
@@ -76,6 +78,7 @@ pub use facade::{
 pub use leaders::{Broker, Leaders, Location, Locations};
 pub use leadership::{Leadership, LeadershipLoss, TransferError};
 pub use placement::{Election, PartitionTarget, Placement, ReassignError};
+pub use queue_tasks::{QueueTasks, TaskOutcome};
 pub use readiness::{Absences, Readiness};
 pub use recovery::{Completeness, LogCopy, Recovered, RecoveryError, RecoveryMode, recover};
 pub use replicas::{LogReader, ReadFrom, WaitEnd, WakeLane};

@@ -34,7 +34,7 @@ use super::failure::Close;
 use super::frames::{self, FrameReader};
 use super::sasl::Login;
 use super::unconfirmed::Unconfirmed;
-use super::{fetch, metadata, produce};
+use super::{fetch, metadata, produce, shares};
 use crate::security::{Accepted, KafkaListener, Traffic};
 use crate::services::arrival::Arrival;
 use crate::services::read_buffers::SendQueue;
@@ -94,6 +94,7 @@ struct Requests<'a> {
     frames: FrameReader,
     login: Login,
     fetches: fetch::Session,
+    share_sessions: &'a mut shares::Sessions,
     /// True once a ConsumerGroupHeartbeat has succeeded.
     has_answered_heartbeat: bool,
     unconfirmed: Arc<Unconfirmed>,
@@ -101,7 +102,7 @@ struct Requests<'a> {
     last_key: Option<ApiKey>,
 }
 
-/// Serves a connection until it ends, and its batches are committed.
+/// Serves a connection until it ends, its batches are committed, and the records of its share sessions are released.
 pub(super) async fn serve(
     services: Services,
     listener: Arc<KafkaListener>,
@@ -119,6 +120,7 @@ pub(super) async fn serve(
         ended: shared.shutdown.child_token(),
     };
     let (reading, writing) = tokio::io::split(accepted);
+    let mut share_sessions = shares::Sessions::default();
     let requests = Requests {
         link: &link,
         number,
@@ -127,6 +129,7 @@ pub(super) async fn serve(
         frames: FrameReader::new(reading),
         login,
         fetches: fetch::Session::default(),
+        share_sessions: &mut share_sessions,
         has_answered_heartbeat: false,
         unconfirmed: Arc::default(),
         last_key: None,
@@ -134,6 +137,7 @@ pub(super) async fn serve(
     // The channel needs no bound of its own: it holds only the requests in the window.
     let (responses, pending) = mpsc::unbounded_channel();
     let (read, written) = join(requests.read(responses), link.write(writing, pending)).await;
+    Box::pin(share_sessions.end_all()).await;
     read.and(written)
 }
 
@@ -334,12 +338,12 @@ impl Requests<'_> {
 
     /// Runs the handler of a request, and charges the response to the read quota.
     ///
-    /// Fetch, JoinGroup and SyncGroup may wait for a long time. They are cancelled if the connection ends, and the
-    /// result is then `None`.
+    /// Fetch, ShareFetch, JoinGroup and SyncGroup may wait for a long time. They are cancelled if the connection ends, and
+    /// the result is then `None`.
     async fn answer(&mut self, call: &Call, key: ApiKey, body: Bytes) -> Result<Option<Response>, Close> {
-        let may_wait = matches!(key, ApiKey::Fetch | ApiKey::JoinGroup | ApiKey::SyncGroup);
-        let answer =
-            dispatch(key, call, body, &mut self.fetches, &mut self.has_answered_heartbeat, &self.link.send_queue);
+        let may_wait = matches!(key, ApiKey::Fetch | ApiKey::ShareFetch | ApiKey::JoinGroup | ApiKey::SyncGroup);
+        let Self { fetches, share_sessions, has_answered_heartbeat, .. } = self;
+        let answer = dispatch(key, call, body, fetches, share_sessions, has_answered_heartbeat, &self.link.send_queue);
         let response = tokio::select! {
             biased;
             response = answer => response?,
@@ -355,12 +359,17 @@ impl Requests<'_> {
     /// long pause.
     async fn wait_for_quota(&mut self, call: &Call, key: ApiKey, bytes: usize) -> ControlFlow<()> {
         let (traffic, bytes) = match key {
-            ApiKey::Produce | ApiKey::OffsetCommit | ApiKey::TxnOffsetCommit => (Traffic::Append, bytes as u64),
+            ApiKey::Produce | ApiKey::OffsetCommit | ApiKey::TxnOffsetCommit | ApiKey::ShareAcknowledge => {
+                (Traffic::Append, bytes as u64)
+            }
             ApiKey::Fetch
             | ApiKey::DescribeGroups
             | ApiKey::DescribeLogDirs
             | ApiKey::ListGroups
             | ApiKey::ConsumerGroupDescribe
+            | ApiKey::ShareFetch
+            | ApiKey::ShareGroupDescribe
+            | ApiKey::DescribeShareGroupOffsets
             | ApiKey::DescribeProducers
             | ApiKey::DescribeTransactions
             | ApiKey::ListTransactions => (Traffic::Read, 0),

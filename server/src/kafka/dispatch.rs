@@ -11,8 +11,8 @@ use super::credentials::{alter_user_scram_credentials, describe_user_scram_crede
 use super::failure::Close;
 use super::tools::{directories, elections, features, markers, partitions, quorum, quotas, reassignments};
 use super::{
-    acls, committed, configs, coordinators, fetch, groups, leader_epochs, members, metadata, offsets, produce, topics,
-    transactions,
+    acls, committed, configs, coordinators, fetch, groups, leader_epochs, members, metadata, offsets, produce, shares,
+    topics, transactions,
 };
 use crate::services::read_buffers::{SendQueue, Unsent};
 
@@ -39,6 +39,7 @@ pub(super) fn dispatch<'a>(
     call: &'a Call,
     body: Bytes,
     fetches: &'a mut fetch::Session,
+    share_sessions: &'a mut shares::Sessions,
     has_answered_heartbeat: &'a mut bool,
     send_queue: &'a Arc<SendQueue>,
 ) -> BoxFuture<'a, Result<Response, Close>> {
@@ -85,6 +86,23 @@ pub(super) fn dispatch<'a>(
             Ok(Response::without_records(pieces))
         }),
         ApiKey::ConsumerGroupDescribe => run(call, body, members::consumer_group_describe),
+        ApiKey::ShareFetch => Box::pin(async move {
+            let request = decode_request(&call.header, body, MAX_ELEMENTS)?;
+            let (response, memory) = shares::share_fetch(call, share_sessions, request).await;
+            let pieces = encode_response::<quipu_kafka::share_fetch::Request>(&call.header, &response);
+            Ok(Response { pieces, _memory: memory.map(|memory| send_queue.track(memory.bytes, memory.buffer)) })
+        }),
+        ApiKey::ShareAcknowledge => Box::pin(async move {
+            let request = decode_request(&call.header, body, MAX_ELEMENTS)?;
+            let response = shares::share_acknowledge(call, share_sessions, request).await;
+            let pieces = encode_response::<quipu_kafka::share_acknowledge::Request>(&call.header, &response);
+            Ok(Response::without_records(pieces))
+        }),
+        ApiKey::ShareGroupHeartbeat => run(call, body, shares::share_group_heartbeat),
+        ApiKey::ShareGroupDescribe => run(call, body, shares::share_group_describe),
+        ApiKey::DescribeShareGroupOffsets => run(call, body, shares::describe_share_group_offsets),
+        ApiKey::AlterShareGroupOffsets => run(call, body, shares::alter_share_group_offsets),
+        ApiKey::DeleteShareGroupOffsets => run(call, body, shares::delete_share_group_offsets),
         ApiKey::AddPartitionsToTxn => run(call, body, transactions::add_partitions_to_txn),
         ApiKey::AddOffsetsToTxn => run(call, body, transactions::add_offsets_to_txn),
         ApiKey::EndTxn => run(call, body, transactions::end_txn),

@@ -122,6 +122,8 @@ impl Failure {
         let code = match error.kind {
             Some(Kind::PermissionDenied(_)) => ErrorCode::GROUP_AUTHORIZATION_FAILED,
             Some(Kind::InvalidArgument(_)) => ErrorCode::INVALID_GROUP_ID,
+            // After UNSUPPORTED_VERSION, Java's client would show a text of its own instead of the message.
+            Some(Kind::LevelTooLow(_)) => ErrorCode::INVALID_REQUEST,
             Some(Kind::NotLeader(_) | Kind::UnknownReaderGroup(_)) => ErrorCode::NOT_COORDINATOR,
             _ => ErrorCode::COORDINATOR_NOT_AVAILABLE,
         };
@@ -147,6 +149,7 @@ impl From<v1::Error> for Failure {
             Kind::LogExists(_) => ErrorCode::TOPIC_ALREADY_EXISTS,
             Kind::PermissionDenied(_) | Kind::Unauthenticated(_) => ErrorCode::TOPIC_AUTHORIZATION_FAILED,
             Kind::QuotaExceeded(_) | Kind::RecordsHeld(_) => ErrorCode::POLICY_VIOLATION,
+            Kind::LevelTooLow(_) => ErrorCode::INVALID_REQUEST,
             Kind::TooFewNodes(_) => ErrorCode::INVALID_REPLICATION_FACTOR,
             Kind::TooLarge(_) => ErrorCode::MESSAGE_TOO_LARGE,
             Kind::UnknownProducer(_) => ErrorCode::UNKNOWN_PRODUCER_ID,
@@ -202,7 +205,9 @@ impl From<Refused> for Failure {
             Refused::Consumer(ConsumerRefusal::FencedEpoch) => ErrorCode::FENCED_MEMBER_EPOCH,
             Refused::Consumer(ConsumerRefusal::StaleEpoch) => ErrorCode::STALE_MEMBER_EPOCH,
             Refused::Consumer(ConsumerRefusal::UnreleasedInstance) => ErrorCode::UNRELEASED_INSTANCE_ID,
-            Refused::Consumer(ConsumerRefusal::ClassicGroup) => ErrorCode::GROUP_ID_NOT_FOUND,
+            Refused::Consumer(
+                ConsumerRefusal::ClassicGroup | ConsumerRefusal::ShareGroup | ConsumerRefusal::NoShareGroup,
+            ) => ErrorCode::GROUP_ID_NOT_FOUND,
             Refused::Transaction(_) | Refused::TransactionEnding | Refused::NeedsProducerId => {
                 return Self::of_transaction(refused.into());
             }

@@ -308,18 +308,30 @@ fn describe(group: &ConsumerGroup) -> describe_groups::ResponseGroup {
     }
 }
 
-/// The values of a consumer's setting `group.protocol`.
+/// The types of groups. The first two are the values of a consumer's setting `group.protocol`.
 #[derive(Clone, Copy)]
 pub(super) enum GroupProtocol {
     Classic,
     Consumer,
+    Share,
 }
 
 impl GroupProtocol {
+    fn of(group: &v1::ConsumerGroupSummary) -> Self {
+        if !group.is_server_assigned {
+            Self::Classic
+        } else if group.protocol_type == Self::Share.name() {
+            Self::Share
+        } else {
+            Self::Consumer
+        }
+    }
+
     const fn name(self) -> &'static str {
         match self {
             Self::Classic => "classic",
             Self::Consumer => "consumer",
+            Self::Share => "share",
         }
     }
 
@@ -329,7 +341,7 @@ impl GroupProtocol {
             (State::Empty, _) => "Empty",
             (State::PreparingRebalance, _) => "PreparingRebalance",
             (State::CompletingRebalance, Self::Classic) => "CompletingRebalance",
-            (State::CompletingRebalance, Self::Consumer) => "Reconciling",
+            (State::CompletingRebalance, Self::Consumer | Self::Share) => "Reconciling",
             (State::Stable, _) => "Stable",
         }
     }
@@ -345,7 +357,7 @@ pub(super) async fn list_groups(call: &Call, request: list_groups::Request) -> R
     let types = NameFilter::of(&request.types_filter);
     let mut listed = Vec::new();
     for summary in groups {
-        let protocol = if summary.is_server_assigned { GroupProtocol::Consumer } else { GroupProtocol::Classic };
+        let protocol = GroupProtocol::of(&summary);
         let state = protocol.name_of(summary.state());
         if states.accepts(state) && types.accepts(protocol.name()) {
             listed.push(list_groups::ResponseGroup {

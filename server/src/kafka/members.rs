@@ -185,7 +185,11 @@ async fn subscribe(call: &Call, mut member: Consumer, request: heartbeat::Reques
 ///
 /// A topic is subscribed if it is in `names`, or if it matches `pattern` and the sender may read it. Names of topics
 /// that do not exist are skipped. A pattern never matches the audit log.
-async fn last_partitions(call: &Call, names: &[String], pattern: &str) -> Result<Vec<TopicPartition>, Failure> {
+pub(super) async fn last_partitions(
+    call: &Call,
+    names: &[String],
+    pattern: &str,
+) -> Result<Vec<TopicPartition>, Failure> {
     let mut topics = Vec::new();
     for name in names {
         match call.topic(&name.clone().into()).await {
@@ -235,7 +239,8 @@ pub(super) async fn consumer_group_describe(
 
 async fn describe_group(call: &Call, group_id: &str) -> Result<describe::Group, Failure> {
     let handle = call.group_for(Action::Describe, group_id).await?;
-    let found = handle.look(|group| group.filter(|group| group.is_server_assigned).cloned()).await?;
+    let has_this_protocol = |group: &&ConsumerGroup| group.is_server_assigned && !group.is_share_group();
+    let found = handle.look(|group| group.filter(has_this_protocol).cloned()).await?;
     let Some(group) = found else {
         let reason = format!("there is no group {group_id} with group.protocol=consumer");
         return Err(Failure::new(ErrorCode::GROUP_ID_NOT_FOUND, reason));

@@ -27,8 +27,9 @@ const UNKNOWN_TOPIC_WAIT: Duration = Duration::from_millis(500);
 ///
 /// Clients choose their protocols for groups and transactions by the first and the last one. `metadata.version` has no
 /// meaning inside Quipu. Tools derive Kafka's version from it, and 27 is that of Kafka 4.1, whose requests we speak.
-pub(super) const FEATURES: [(&str, i16); 3] =
-    [("group.version", 1), ("metadata.version", 27), ("transaction.version", 2)];
+/// Only tools look at `share.version`, whose level 2 stands for share groups with dead letters.
+pub(super) const FEATURES: [(&str, i16); 4] =
+    [("group.version", 1), ("metadata.version", 27), ("share.version", 2), ("transaction.version", 2)];
 
 /// A topic of a Metadata request, or the reason why it cannot be described.
 type Found = Result<Arc<Topic>, (TopicKey, Failure)>;

@@ -3,6 +3,7 @@
 //! ```text
 //!   frames ─▶ connection ─▶ sasl ─▶ call ─┬─ produce, fetch, offsets       partitions
 //!             (order, limits)             ├─ groups, members, committed    consumer groups
+//!                                         ├─ shares                        share groups
 //!                                         ├─ transactions                  transactional ids
 //!                                         ├─ coordinators                  the nodes that store groups and ids
 //!                                         ├─ tools                         quotas, replicas and leaders, for operators
@@ -16,8 +17,9 @@
 //!   is never reported as refused.
 //! - A partition's [leader epoch](leader_epochs) changes only if its offsets may have got another meaning, as after a
 //!   recovery. It is not Raft's term, which rises whenever an idle log wakes up.
-//! - An idle log sleeps: its Raft group does not run. Only writes wake it: Produce, DeleteRecords and the markers that
-//!   end a transaction. A read does so only if the replicas do not agree on the log's range.
+//! - An idle log sleeps: its Raft group does not run. Only writes wake it: Produce, DeleteRecords, the markers that
+//!   end a transaction, and the locks and acknowledgements of share groups. A read does so only if the replicas do not
+//!   agree on the log's range.
 
 mod acls;
 mod call;
@@ -40,6 +42,7 @@ mod operations;
 mod produce;
 mod regex;
 mod sasl;
+mod shares;
 mod tools;
 mod topics;
 mod transactions;

@@ -90,6 +90,9 @@ pub(super) async fn import_cluster(
 ) -> Result<v1::ImportClusterResponse, v1::Error> {
     super::check_length("state", request.state.len(), 0..=MAX_CLUSTER_BYTES)?;
     let state: stored::ImportCluster = decode_saved_state(permit, request.state)?;
+    if !state.group_settings.is_empty() {
+        require_level(permit, "settings of groups", quipu_protocol::ClusterLevel::QUEUES).await?;
+    }
     let created_at = Timestamp::new(request.created_at);
     permit.node().import_cluster(state, created_at).await.map_err(error_mapping::of_create_log)?;
     Ok(v1::ImportClusterResponse {})

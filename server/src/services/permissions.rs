@@ -6,6 +6,7 @@
 //! A row's rule is computed from the request alone, so a denial cannot reveal which logs exist. A comment above a row
 //! describes a second check, which the called function makes.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use prost::Message as _;
@@ -14,15 +15,16 @@ use quipu_protocol::access::Action::{
 };
 use quipu_protocol::access::{Effect, KeyId, Permission, Quota, Quotas, join_token_id};
 use quipu_protocol::kafka_settings::TOPIC_SETTINGS;
-use quipu_protocol::{LogAlteration, UserName, v1};
+use quipu_protocol::{LogAlteration, LogId, UserName, v1};
 use quipu_state::AccessRules;
 
 use super::admission::Requests;
 use super::append::Pipeline;
+use super::group_settings::GroupSettingsChange;
 use super::permit::{Cost, Permit, Rule, Sender};
 use super::read::Reader;
 use super::read_buffers::Buffered;
-use super::{Directory, Services, parse};
+use super::{Directory, QueueChanges, Services, SharedTopics, parse};
 use super::{LeaderElection, OpenTransaction, QuotaChange, TopicReassignment, quotas, relocations};
 use crate::security::Need;
 
@@ -99,6 +101,13 @@ kafka_permissions! {
     relocations::describe_quorum() -> quipu_node::Quorum = Rule::from(Need::Status(Describe)).costs(Cost::Answer);
     quotas::list_quotas(user: Option<&str>) -> quotas::Listed = Need::Users(Action::DescribeConfigs).into();
     quotas::alter_quotas(change: &QuotaChange) -> () = Rule::from(Need::Users(AlterConfigs)).audited(change.to_string());
+    // A dead-letter topic also needs `append` on it.
+    group_settings::change_group_settings(change: &GroupSettingsChange) -> () =
+        group(AlterConfigs, &change.group)?.audited(change.to_string());
+    consumer_groups::seek_share_group(topics: &SharedTopics, offsets: &BTreeMap<LogId, u64>) -> QueueChanges =
+        group(Read, topics.group.id.as_str())?.audited(topics.to_string());
+    consumer_groups::forget_shared_topics(topics: &SharedTopics) -> QueueChanges =
+        group(Delete, topics.group.id.as_str())?.urgent(topics.to_string());
     transactions::cancel_transaction(open: &OpenTransaction) -> bool =
         Rule::from(Need::Markers).urgent(open.key.transactional_id.clone());
     credentials::describe_credentials() -> Arc<AccessRules> = Need::Users(Describe).into();

@@ -22,7 +22,9 @@ pub mod rounds;
 pub mod shard;
 mod share;
 
-pub use catalog::{AccessRules, Ancestry, JoinToken, LeaderEpoch, PermissionSet, Relocation, Rights, Topic, User};
+pub use catalog::{
+    AccessRules, Ancestry, COPY_DEAD_LETTERS, JoinToken, LeaderEpoch, PermissionSet, Relocation, Rights, Topic, User,
+};
 pub use coordinator::{
     ASSIGNORS, ClassicAssignment, ConsumerGroup, ConsumerRefusal, CoordinatorError, CoordinatorReplica,
     DEFAULT_SESSION_MS, ExpectedProtocol, JoinedGeneration, LogAssignment, MAX_CLIENT_BYTES, MAX_GROUP_LOGS,

@@ -9,12 +9,12 @@ use std::time::Duration;
 use quipu_formats::peer::peers_client::PeersClient;
 use quipu_formats::peer::refusal::Reason;
 use quipu_formats::peer::{
-    CompareReply, CompareRequest, ConfirmDownRequest, ConfirmStoreRequest, ElectionState, FetchChunkReply,
-    FetchChunkRequest, FetchRequest, FetchedEntry, ForwardPageRequest, HandOverRequest, HelloRequest, HttpRequest,
-    HttpResponse, Introduction, JoinReply, JoinRequest, LastEntry, LocateRequest, LocatedReplica, NodeReport,
-    ProposeReply, ProposeRequest, Refusal, SecureChunksRequest, StatusRequest, StoreClaim, StoreDeadLettersReply,
-    StoreDeadLettersRequest, TransactReply, TransactRequest, fetch_reply, propose_reply, secure_chunks_request,
-    status_reply,
+    AdministerQueuesReply, AdministerQueuesRequest, CompareReply, CompareRequest, ConfirmDownRequest,
+    ConfirmStoreRequest, ElectionState, FetchChunkReply, FetchChunkRequest, FetchRequest, FetchedEntry,
+    ForwardPageRequest, HandOverRequest, HelloRequest, HttpRequest, HttpResponse, Introduction, JoinReply, JoinRequest,
+    LastEntry, LocateRequest, LocatedReplica, NodeReport, ProposeReply, ProposeRequest, Refusal, SecureChunksRequest,
+    StatusRequest, StoreClaim, StoreDeadLettersReply, StoreDeadLettersRequest, TransactReply, TransactRequest,
+    fetch_reply, propose_reply, secure_chunks_request, status_reply,
 };
 use quipu_protocol::transport::{self, ChannelOptions};
 use quipu_protocol::{ClusterId, Digest, Index, LogId, NodeId, Term, v1};
@@ -200,6 +200,22 @@ impl Peers {
         let (address, mut client) = self.client_of(node)?;
         let request = StoreDeadLettersRequest { from: Some(self.me()), to: node.get(), ..request };
         let mut reply = self.within(&address, deadline, client.store_dead_letters(request)).await?;
+        if let Some(refusal) = reply.refusal.take() {
+            return Err(self.refused(&address, refusal));
+        }
+        Ok(reply)
+    }
+
+    /// Asks `node` to describe, move or delete queues of logs that it leads.
+    pub async fn administer_queues(
+        &self,
+        node: NodeId,
+        request: AdministerQueuesRequest,
+        deadline: Duration,
+    ) -> Result<AdministerQueuesReply, UnaryError> {
+        let (address, mut client) = self.client_of(node)?;
+        let request = AdministerQueuesRequest { from: Some(self.me()), to: node.get(), ..request };
+        let mut reply = self.within(&address, deadline, client.administer_queues(request)).await?;
         if let Some(refusal) = reply.refusal.take() {
             return Err(self.refused(&address, refusal));
         }

@@ -8,6 +8,9 @@ use quipu_output::{self as output, Table, counted};
 use quipu_sdk::{Client, ConsumerGroupDescription, ConsumerGroupState, ConsumerGroupSummary, Offset, TopicName};
 use serde_json::{Value, json};
 
+/// Protocol type of a share group, and the name of that kind of groups.
+const SHARE: &str = "share";
+
 /// Counts the partitions of the group's topics that its lag leaves out.
 ///
 /// A partition without a commit is listed only while a member has it, so the topics are asked for their sizes. If that
@@ -37,7 +40,8 @@ pub(super) fn print(described: &ConsumerGroupDescription, uncounted: u64) -> io:
     let count = counted(group.members, "member", "members");
     writeln!(
         output,
-        "{id}: consumer group, {}, {count}, generation {}, lag {}",
+        "{id}: {} group, {}, {count}, generation {}, lag {}",
+        kind(group),
         state(group),
         group.generation,
         group.lag
@@ -50,8 +54,16 @@ pub(super) fn print(described: &ConsumerGroupDescription, uncounted: u64) -> io:
         writeln!(output, "an open transaction has newer offsets: see `quipu transaction list`")?;
     }
     if !members.is_empty() {
-        let kind = if group.is_server_assigned { "consumer" } else { "classic" };
-        writeln!(output, "group.protocol={kind}, type {}, assignor {}\n", text(&group.protocol_type), text(protocol))?;
+        if kind(group) != SHARE {
+            let setting = if group.is_server_assigned { "consumer" } else { "classic" };
+            writeln!(
+                output,
+                "group.protocol={setting}, type {}, assignor {}",
+                text(&group.protocol_type),
+                text(protocol)
+            )?;
+        }
+        writeln!(output)?;
         let mut table = Table::new(["MEMBER", "INSTANCE", "CLIENT", "HOST"]);
         for member in members {
             let instance = member.instance.as_deref().unwrap_or_default();
@@ -98,7 +110,7 @@ pub(super) fn to_json(described: &ConsumerGroupDescription) -> Value {
 pub(super) fn summary_to_json(group: &ConsumerGroupSummary) -> Value {
     json!({
         "group": group.group,
-        "kind": "consumer",
+        "kind": kind(group),
         "state": state(group),
         "protocol_type": non_empty(&group.protocol_type),
         "members": group.members,
@@ -107,6 +119,11 @@ pub(super) fn summary_to_json(group: &ConsumerGroupSummary) -> Value {
         "lag": group.lag,
         "owner": non_empty(&group.owner),
     })
+}
+
+/// Returns `share` for a share group, and otherwise `consumer`.
+pub(super) fn kind(group: &ConsumerGroupSummary) -> &'static str {
+    if group.is_server_assigned && group.protocol_type == SHARE { SHARE } else { "consumer" }
 }
 
 fn state(group: &ConsumerGroupSummary) -> &'static str {

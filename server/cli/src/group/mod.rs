@@ -256,7 +256,8 @@ async fn list(arguments: &ListArguments, client: &Client) -> Result<(), Failure>
         }
         let id = escaped(&group.group);
         let owner = consumers::text(&group.owner);
-        table.row([&id, &"consumer", &"-", &group.members, &group.partitions, &group.lag, &group.generation, &owner]);
+        let kind = consumers::kind(group);
+        table.row([&id, &kind, &"-", &group.members, &group.partitions, &group.lag, &group.generation, &owner]);
     }
     if !arguments.json {
         table.write(&mut output::for_people(), "")?;

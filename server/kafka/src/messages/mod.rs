@@ -87,5 +87,6 @@ pub(crate) mod placement;
 pub(crate) mod quorum;
 pub(crate) mod quotas;
 pub(crate) mod records;
+pub(crate) mod shares;
 pub(crate) mod topics;
 pub(crate) mod transactions;

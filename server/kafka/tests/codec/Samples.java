@@ -20,7 +20,8 @@ import org.apache.kafka.common.utils.Utils;
 public class Samples {
     static final int[] KEYS = {
         0, 1, 2, 3, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31,
-        32, 33, 34, 35, 36, 37, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 55, 57, 60, 61, 65, 66, 68, 69, 74, 75
+        32, 33, 34, 35, 36, 37, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 55, 57, 60, 61, 65, 66, 68, 69, 74, 75,
+        76, 77, 78, 79, 90, 91, 92
     };
 
     /** The newest version that the codec has, for each API of which Kafka has a newer one. */

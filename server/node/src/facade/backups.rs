@@ -89,9 +89,11 @@ impl RaftNode {
     }
 }
 
-/// Splits `import` by its users. The first piece has everything else: a key must be revoked before its user exists.
+/// Splits `import` by its users and its settings of groups. The first piece has everything else: a key must be revoked
+/// before its user exists.
 fn split_by_users(mut import: stored::ImportCluster) -> Vec<stored::ImportCluster> {
     let users = import.access.as_mut().map(|rules| std::mem::take(&mut rules.users)).unwrap_or_default();
+    let group_settings = std::mem::take(&mut import.group_settings);
     let mut pieces = Vec::new();
     let mut piece = import;
     let mut bytes = 0;
@@ -102,6 +104,14 @@ fn split_by_users(mut import: stored::ImportCluster) -> Vec<stored::ImportCluste
         }
         bytes += user.encoded_len();
         piece.access.get_or_insert_default().users.push(user);
+    }
+    for settings in group_settings {
+        if bytes >= USERS_OVERHEAD_BYTES {
+            pieces.push(std::mem::take(&mut piece));
+            bytes = 0;
+        }
+        bytes += settings.encoded_len();
+        piece.group_settings.push(settings);
     }
     pieces.push(piece);
     pieces

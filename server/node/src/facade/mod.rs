@@ -14,6 +14,7 @@ mod access;
 mod backups;
 mod coordinators;
 mod footprint;
+mod group_settings;
 mod inspection;
 mod joining;
 mod lifecycle;
@@ -50,6 +51,7 @@ use crate::leaders::Leaders;
 use crate::leadership::Leadership;
 use crate::members::Members;
 use crate::placement::Placement;
+use crate::queue_tasks::QueueTasks;
 use crate::readiness::Readiness;
 use crate::reconcile_queue::ReconcileQueue;
 use crate::repair::Repair;
@@ -205,6 +207,11 @@ impl Components {
     fn tiers(&self) -> Tiers {
         Tiers::new(self.context.clone(), self.catalog.clone(), self.replicas.clone())
     }
+
+    /// Creates a handle for the administration of queues. It is not stored, since it has no state.
+    fn queue_tasks(&self) -> QueueTasks {
+        QueueTasks::new(self.context.clone(), self.replicas.clone(), self.leaders.clone())
+    }
 }
 
 impl RaftNode {
@@ -257,6 +264,11 @@ impl RaftNode {
     /// Steps of transactions that involve other groups.
     pub fn transactions(&self) -> &Transactions {
         &self.parts.couriers.transactions
+    }
+
+    /// The administration of queues in logs that any node may lead.
+    pub fn queue_tasks(&self) -> QueueTasks {
+        self.parts.queue_tasks()
     }
 
     /// The search for the leaders of logs and coordinators.

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use futures_util::{Stream, StreamExt as _};
 use quipu_formats::peer::peers_server::Peers as PeersRpc;
 use quipu_formats::peer::{
-    self, CompareReply, CompareRequest, ConfirmDownReply, ConfirmDownRequest, ConfirmStoreReply, ConfirmStoreRequest,
-    FetchChunkReply, FetchChunkRequest, FetchReply, FetchRequest, Fetched, ForwardPageReply, ForwardPageRequest, Frame,
-    HandOverReply, HandOverRequest, HelloReply, HelloRequest, JoinReply, JoinRequest, LocateReply, LocateRequest,
-    ProposeReply, ProposeRequest, RelayMessage, SecureChunksReply, SecureChunksRequest, StatusReply, StatusRequest,
-    StoreDeadLettersReply, StoreDeadLettersRequest, TransactReply, TransactRequest, fetch_reply, join_reply,
-    propose_reply, refusal as refused, status_reply,
+    self, AdministerQueuesReply, AdministerQueuesRequest, CompareReply, CompareRequest, ConfirmDownReply,
+    ConfirmDownRequest, ConfirmStoreReply, ConfirmStoreRequest, FetchChunkReply, FetchChunkRequest, FetchReply,
+    FetchRequest, Fetched, ForwardPageReply, ForwardPageRequest, Frame, HandOverReply, HandOverRequest, HelloReply,
+    HelloRequest, JoinReply, JoinRequest, LocateReply, LocateRequest, ProposeReply, ProposeRequest, RelayMessage,
+    SecureChunksReply, SecureChunksRequest, StatusReply, StatusRequest, StoreDeadLettersReply, StoreDeadLettersRequest,
+    TransactReply, TransactRequest, fetch_reply, join_reply, propose_reply, refusal as refused, status_reply,
 };
 use quipu_protocol::transport::CertifiedNode;
 use quipu_protocol::{Index, LogId, NodeId, ReplicaId};
@@ -200,6 +200,17 @@ impl PeersRpc for PeersService {
         Ok(Response::new(match self.admit(request.from.as_ref(), request.to) {
             Ok(()) => self.parts.couriers.dead_letters.answer(request).await,
             Err(refusal) => StoreDeadLettersReply { refusal: Some(refusal), ..StoreDeadLettersReply::default() },
+        }))
+    }
+
+    async fn administer_queues(
+        &self,
+        request: Request<AdministerQueuesRequest>,
+    ) -> Result<Response<AdministerQueuesReply>, Status> {
+        let request = authenticate(request, |message| &message.from)?;
+        Ok(Response::new(match self.admit(request.from.as_ref(), request.to) {
+            Ok(()) => self.parts.queue_tasks().answer(request).await,
+            Err(refusal) => AdministerQueuesReply { refusal: Some(refusal), outcomes: Vec::new() },
         }))
     }
 

@@ -9,9 +9,10 @@ pub(super) const SET_ON_ALL_BROKERS: i8 = 3;
 pub(super) const SET_AT_START: i8 = 4;
 pub(super) const BUILT_IN: i8 = 5;
 pub(super) const SET_ON_LOGGER: i8 = 6;
+pub(super) const SET_ON_GROUP: i8 = 8;
 
 /// Types of a value.
-const BOOLEAN: i8 = 1;
+pub(super) const BOOLEAN: i8 = 1;
 pub(super) const STRING: i8 = 2;
 pub(super) const INT: i8 = 3;
 const LONG: i8 = 5;

@@ -3,6 +3,7 @@
 mod broker;
 mod changes;
 mod described;
+mod group;
 mod loggers;
 mod topic;
 
@@ -15,7 +16,6 @@ use quipu_kafka::{
 use quipu_protocol::access::Action;
 
 use self::changes::changes_of;
-use self::described::{INT, SET_AT_START, described};
 use super::call::{Call, check_count};
 use super::failure::{Close, Failure};
 use crate::security::Need;
@@ -31,7 +31,7 @@ const CLIENT_METRICS: i8 = 16;
 const GROUP: i8 = 32;
 const ALL_KINDS: [i8; 5] = [TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP];
 
-/// Answers ListConfigResources. No group has settings of its own, and there are no subscriptions to clients' metrics.
+/// Answers ListConfigResources. There are no subscriptions to clients' metrics.
 pub(super) async fn list_config_resources(
     call: &Call,
     request: list_config_resources::Request,
@@ -59,6 +59,7 @@ pub(super) async fn list_config_resources(
                 let locations = call.locate(&BTreeSet::new()).await;
                 locations.brokers.keys().map(ToString::to_string).collect()
             }
+            GROUP => group::with_settings(call),
             _ => Vec::new(),
         };
         for resource_name in names {
@@ -108,17 +109,7 @@ async fn describe(call: &Call, resource_type: i8, name: &str) -> Result<Vec<Desc
             Ok(broker::describe(call, name).await)
         }
         BROKER_LOGGER => loggers::describe(call, name).await,
-        GROUP => {
-            let id = name.parse().map_err(|error| Failure::new(ErrorCode::INVALID_REQUEST, error))?;
-            call.directory
-                .require(Need::ConsumerGroup(Action::DescribeConfigs, id))
-                .await
-                .map_err(Failure::of_group)?;
-            // All groups have the node's value.
-            let timeout_ms = call.settings().kafka_consumer_session_timeout_ms;
-            let timeout = described("consumer.session.timeout.ms", timeout_ms, INT, SET_AT_START);
-            Ok(vec![Described { read_only: true, ..timeout }])
-        }
+        GROUP => group::describe(call, name).await,
         _ => Err(Failure::new(ErrorCode::INVALID_REQUEST, "only topics, brokers, loggers and groups have settings")),
     }
 }
@@ -135,8 +126,10 @@ pub(super) async fn alter_configs(
         let altered = match resource_type {
             TOPIC => topic::replace_all(call, &resource_name, requested, request.validate_only).await,
             BROKER => broker::replace_all(call, &resource_name, requested, request.validate_only).await,
+            GROUP => group::replace_all(call, &resource_name, requested, request.validate_only).await,
             _ => {
-                Err(Failure::new(ErrorCode::INVALID_REQUEST, "only the settings of topics and brokers can be replaced"))
+                let message = "only the settings of topics, brokers and groups can be replaced";
+                Err(Failure::new(ErrorCode::INVALID_REQUEST, message))
             }
         };
         let Failure { code: error_code, message: error_message } = Failure::of(&altered);
@@ -174,8 +167,9 @@ async fn change_some(
         TOPIC => topic::change_some(call, name, operations, dry_run).await,
         BROKER => broker::alter(call, name, changes_of(operations, &no_lists)?, dry_run).await,
         BROKER_LOGGER => loggers::alter(call, name, changes_of(operations, &no_lists)?, dry_run).await,
+        GROUP => group::change_some(call, name, changes_of(operations, &no_lists)?, dry_run).await,
         _ => {
-            let message = "only the settings of topics, brokers and loggers can be changed";
+            let message = "only the settings of topics, brokers, loggers and groups can be changed";
             Err(Failure::new(ErrorCode::INVALID_REQUEST, message))
         }
     }

@@ -11,6 +11,7 @@ use quipu_protocol::{LogId, v1};
 use quipu_raft::Role;
 use quipu_state::{ConsumerGroup, CoordinatorError, Refused};
 
+use super::shares::{delete_queues, progress_of_groups};
 use super::{ConsumerGroupError, ConsumerGroupHandle, MAX_OFFSET_METADATA_BYTES, sees, summary, unknown};
 use crate::services::directory::Directory;
 use crate::services::error_mapping::{of_coordinator, of_coordinator_lookup};
@@ -36,19 +37,27 @@ pub(in crate::services) async fn list_consumer_groups(
     };
     let listed = replica.consumer_groups(|groups| {
         let mut remaining = groups.iter().filter(|(id, _)| **id > request.after && sees(permit, id));
-        let page: Vec<_> =
-            remaining.by_ref().take(limit).map(|(id, group)| (summary(id, group), offsets_of(group))).collect();
-        (page, remaining.next().is_some())
+        let listed: Vec<_> = remaining.by_ref().take(limit).collect();
+        let page: Vec<_> = listed.iter().map(|(id, group)| (summary(id, group), offsets_of(group))).collect();
+        (page, shared_topics_of(listed), remaining.next().is_some())
     });
-    let (mut page, more) = listed.await.map_err(|error| of_coordinator(permit.node(), &replica, error))?;
+    let (mut page, shared_topics, more) =
+        listed.await.map_err(|error| of_coordinator(permit.node(), &replica, error))?;
     for (_, offsets) in &mut page {
         offsets.retain(|(log, _)| directory.name_of(*log).is_some());
     }
     let ranges = ranges_of(permit.node(), &page).await;
-    let with_lag = |(summary, offsets): (_, Offsets)| v1::ConsumerGroupSummary {
-        partitions: offsets.len() as u64,
-        lag: offsets.into_iter().filter_map(|(log, offset)| lag(&ranges, log, offset)).sum(),
-        ..summary
+    let shared = progress_of_groups(&directory, &shared_topics).await;
+    let with_lag = |(summary, offsets): (v1::ConsumerGroupSummary, Offsets)| {
+        if let Some(queues) = shared.get(&summary.group) {
+            let lag = queues.values().map(|progress| progress.lag).sum();
+            return v1::ConsumerGroupSummary { partitions: queues.len() as u64, lag, ..summary };
+        }
+        v1::ConsumerGroupSummary {
+            partitions: offsets.len() as u64,
+            lag: offsets.into_iter().filter_map(|(log, offset)| lag(&ranges, log, offset)).sum(),
+            ..summary
+        }
     };
     let coordinators = coordinators.try_into().unwrap_or(u32::MAX);
     Ok(v1::ListConsumerGroupsResponse { groups: page.into_iter().map(with_lag).collect(), more, coordinators })
@@ -81,11 +90,41 @@ pub(in crate::services) async fn describe_consumer_group(
         })
     };
     let mut partitions: Vec<_> = logs.into_iter().filter_map(describe).collect();
+    let mut summary = summary(&request.group, &group);
+    if group.is_share_group() {
+        partitions = shared_partitions(&directory, &request.group, &group).await;
+        summary.partitions = partitions.len() as u64;
+    }
     partitions.sort_by(|one, other| (&one.topic, one.partition).cmp(&(&other.topic, other.partition)));
-    let lag = partitions.iter().filter_map(|partition| partition.lag).sum();
-    let summary = v1::ConsumerGroupSummary { lag, ..summary(&request.group, &group) };
+    summary.lag = partitions.iter().filter_map(|partition| partition.lag).sum();
     let members = group.members.into_values().map(describe_member).collect();
     Ok(v1::DescribeConsumerGroupResponse { group: Some(summary), protocol: group.protocol, members, partitions })
+}
+
+/// Returns the topics of those of `groups` that are share groups.
+fn shared_topics_of<'a>(
+    groups: impl IntoIterator<Item = (&'a String, &'a ConsumerGroup)>,
+) -> BTreeMap<String, Vec<LogId>> {
+    let share_groups = groups.into_iter().filter(|(_, group)| group.is_share_group());
+    share_groups.map(|(id, group)| (id.clone(), group.shared_topics.iter().copied().collect())).collect()
+}
+
+/// Describes the partitions in which the share group `id` has a queue. Its offset is the first unfinished one.
+async fn shared_partitions(directory: &Directory, id: &str, group: &ConsumerGroup) -> Vec<v1::ConsumedPartition> {
+    let topics = shared_topics_of([(&id.to_owned(), group)]);
+    let mut partitions = Vec::new();
+    for (log, progress) in progress_of_groups(directory, &topics).await.into_values().flatten() {
+        let Some((topic, partition)) = directory.name_of(log) else { continue };
+        partitions.push(v1::ConsumedPartition {
+            topic: topic.to_string(),
+            partition,
+            offset: Some(progress.position),
+            end: Some(progress.end),
+            lag: Some(progress.lag),
+            member: String::new(),
+        });
+    }
+    partitions
 }
 
 fn describe_member(member: Consumer) -> v1::ConsumerDescription {
@@ -115,7 +154,7 @@ pub(in crate::services) async fn seek_consumer_group(
     Ok(v1::ConsumerGroupChanged { changed: true })
 }
 
-/// Deletes a consumer group that is not in use. It is no error if there is none.
+/// Deletes a consumer group that is not in use, or a share group with its queues. It is no error if there is none.
 pub(in crate::services) async fn delete_consumer_group(
     permit: &Permit,
     request: v1::DeleteConsumerGroupRequest,
@@ -131,6 +170,11 @@ pub(in crate::services) async fn delete_consumer_group(
     let has_pending_offsets = handle.look(|group| group.is_some_and(|group| !group.pending.is_empty())).await;
     if has_pending_offsets.unwrap_or(false) {
         permit.node().transactions().resolve_open_in(handle.replica.group().key().group).await;
+    }
+    let is_share_group = handle.look(|group| group.is_some_and(ConsumerGroup::is_share_group)).await;
+    if is_share_group.map_err(|error| refusal(&handle, error))? {
+        let outcomes = Box::pin(delete_queues(&handle, |_| true)).await.map_err(|error| refusal(&handle, error))?;
+        outcomes.into_values().collect::<Result<(), _>>()?;
     }
     let changed = match handle.change(None, Action::Delete(Blank {})).await {
         Err(ConsumerGroupError::Coordinator(CoordinatorError::Refused(Refused::UnknownGroup | Refused::OtherKind))) => {

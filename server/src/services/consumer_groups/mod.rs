@@ -1,6 +1,7 @@
-//! Consumer groups of Kafka's clients, at the coordinators that store them.
+//! Consumer groups and share groups of Kafka's clients, at the coordinators that store them.
 
 mod administration;
+mod shares;
 
 use quipu_formats::stored::consumer_group_command::{Action, Commit, Join, Reconcile};
 use quipu_formats::stored::{CommittedOffset, Consumer, ConsumerId, MemberProgress, NamedBytes};
@@ -20,6 +21,8 @@ pub(crate) use administration::group_lags;
 pub(super) use administration::{
     delete_consumer_group, describe_consumer_group, list_consumer_groups, seek_consumer_group,
 };
+pub(crate) use shares::{QueueChanges, SharedTopics, describe_share_queues};
+pub(super) use shares::{forget_shared_topics, seek_share_group};
 
 /// Largest size of the text that a consumer stores with an offset, as in Kafka.
 pub(crate) const MAX_OFFSET_METADATA_BYTES: usize = 4_096;
@@ -136,6 +139,16 @@ impl ConsumerGroupHandle {
     ) -> Result<(MemberProgress, v1::ConsumerGroupState), ConsumerGroupError> {
         self.authorize_change().await?;
         Ok(self.replica.reconcile_member(self.id.as_str(), &self.owner(), sender, heartbeat).await?)
+    }
+
+    /// Applies the heartbeat of a `member` of a share group. Returns the member with its epoch.
+    pub(crate) async fn update_sharer(
+        &self,
+        sender: &ConsumerId,
+        member: Consumer,
+    ) -> Result<Consumer, ConsumerGroupError> {
+        self.authorize_change().await?;
+        Ok(self.replica.update_sharer(self.id.as_str(), &self.owner(), sender, member).await?)
     }
 
     /// Stores offsets with the present time. Those of a `transaction` stay pending until its marker arrives.

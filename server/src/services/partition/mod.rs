@@ -98,6 +98,11 @@ impl Partition {
         Self { read_from, ..self }
     }
 
+    /// The permit with which the partition was opened.
+    pub(super) fn permit(&self) -> &Permit {
+        &self.permit
+    }
+
     pub(crate) fn id(&self) -> LogId {
         self.id
     }

@@ -111,8 +111,25 @@ impl Line {
             return Ok(());
         }
         Box::pin(replica.confirm_newest()).await?;
-        *self.checked_at.lock() = Some(now);
+        self.on_checked(now);
         Ok(())
+    }
+
+    /// Waits until the last successful check is too old. A worker whose waits are short then makes the next one itself.
+    pub(super) async fn wait_until_check_is_due(&self, clock: &dyn Clock) {
+        loop {
+            let due_at = self.checked_at.lock().map(|checked_at| checked_at + LEADER_CHECK_INTERVAL);
+            let left = due_at.unwrap_or_default().saturating_sub(clock.monotonic());
+            if left.is_zero() {
+                return;
+            }
+            clock.sleep(left).await;
+        }
+    }
+
+    /// Records that the replica had the newest records at the monotonic time `now`.
+    pub(super) fn on_checked(&self, now: Duration) {
+        *self.checked_at.lock() = Some(now);
     }
 }
 

@@ -7,9 +7,11 @@
 //! | also `append` on a log | make that the dead-letter log |
 //! | also `delete` on the log | let the queue trim |
 //!
-//! The queue of one of Kafka's share groups has no owner. It needs the permission on that group instead.
+//! The queue of one of Kafka's share groups has no owner. It needs the permission on that group instead. `shares` has
+//! the steps of its members.
 
 mod lines;
+mod shares;
 mod work;
 
 use std::sync::Arc;
@@ -28,6 +30,7 @@ use super::{Services, error_mapping, parse};
 use crate::security::Need;
 
 pub(crate) use lines::WorkerLines;
+pub(crate) use shares::{Offer, ShareQueue, ShareStep};
 pub(super) use work::{acknowledge, receive};
 
 /// Bytes by which a new dead-letter log accepts larger batches than the queue's log. A dead letter has further headers.

@@ -34,7 +34,7 @@ pub use commands::{
     create_coordinators, create_log, create_log_of, delete_log, encode, encode_at, finish_drain, finish_move,
     move_by_operator, raise_level, reassign, reassignment_step, register, replace_replica,
 };
-pub use state::{Ancestry, LeaderEpoch};
+pub use state::{Ancestry, COPY_DEAD_LETTERS, LeaderEpoch};
 pub use state::{Catalog, CatalogLog, CatalogNode, GroupKind, Move, Origin, Place, Policy, Survived, Topic, Zone};
 pub use state::{Relocation, StoreId, bootstrap_nodes, logs_matching};
 

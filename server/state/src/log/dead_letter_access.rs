@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use quipu_formats::peer::StoreDeadLettersRequest;
 use quipu_protocol::environment::BoxFuture;
-use quipu_protocol::{LogConfig, LogId, LogName};
+use quipu_protocol::{LogConfig, LogId, LogName, QueueName};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Maximum number of batches that the logs of one node build or send at a time.
@@ -19,12 +19,15 @@ pub struct DeadLetterLog {
     pub config: LogConfig,
     /// Name of the log that sends the dead letters.
     pub source: LogName,
+    /// False if a dead letter only names its job, without the key, the value and the headers. A share group can ask for
+    /// that.
+    pub copies_jobs: bool,
 }
 
 /// Takes dead letters to the leader of their log, on any node. Its errors are texts for an operator.
 pub trait DeadLetterCarrier: Send + Sync {
     /// Finds the log `name` for the dead letters of the log `source`, and checks that `user` may append to it.
-    fn find(&self, source: LogId, name: &LogName, user: &str) -> Result<DeadLetterLog, String>;
+    fn find(&self, source: LogId, queue: &QueueName, name: &LogName, user: &str) -> Result<DeadLetterLog, String>;
 
     /// Makes one attempt to pass `letters` to `LogReplica::store_dead_letters` on the log's leader.
     fn carry(self: Arc<Self>, letters: StoreDeadLettersRequest) -> BoxFuture<'static, Result<u64, String>>;

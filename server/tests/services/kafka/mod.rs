@@ -9,6 +9,8 @@ mod idle_consumers;
 mod leader_epochs;
 mod members;
 mod settings;
+pub(crate) mod share_consumer;
+mod share_groups;
 pub(crate) mod tools;
 
 use quipu_kafka::*;

@@ -12,6 +12,7 @@ mod endpoints;
 mod every_call;
 mod identity;
 mod kafka;
+mod kafka_share_groups;
 mod kafka_tools;
 mod leases;
 mod limits;

@@ -113,7 +113,7 @@ impl Client {
         }
         // In tests, a slow machine must not cut a conversation short.
         let patience = if cfg!(test) { 100 * PATIENCE } else { PATIENCE };
-        let may_wait = matches!(key, ApiKey::Fetch | ApiKey::JoinGroup | ApiKey::SyncGroup);
+        let may_wait = matches!(key, ApiKey::Fetch | ApiKey::ShareFetch | ApiKey::JoinGroup | ApiKey::SyncGroup);
         let response =
             tokio::time::timeout(if may_wait { patience } else { 2 * REQUEST_TIMEOUT }, self.receive()).await.ok()?;
         assert!(response.is_some() || self.may_be_closed, "no response to {header:?}");

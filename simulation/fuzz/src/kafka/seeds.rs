@@ -26,6 +26,7 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
     seeds.of_records();
     seeds.of_offsets();
     seeds.of_members();
+    seeds.of_share_groups();
     seeds.of_topics();
     seeds.of_transactions();
     seeds.inputs
@@ -205,6 +206,52 @@ impl Seeds {
         self.add(&list_groups::Request { states_filter: vec!["Stable".into()], types_filter: vec!["classic".into()] });
         let members = vec![leave_group::RequestMember { member_id: MEMBER.into(), ..Default::default() }];
         self.add(&leave_group::Request { group_id: GROUP.into(), member_id: MEMBER.into(), members });
+        self.before.clear();
+    }
+
+    fn of_share_groups(&mut self) {
+        let id = || GROUP.to_owned();
+        self.before = vec![encode(4, &find_coordinator())];
+        let partitions = vec![alter_share_group_offsets::RequestPartition::default()];
+        let topics = vec![alter_share_group_offsets::RequestTopic { topic_name: LOG.into(), partitions }];
+        self.add_and_keep(0, &alter_share_group_offsets::Request { group_id: id(), topics });
+        let groups = vec![describe_share_group_offsets::RequestGroup { group_id: id(), topics: None }];
+        self.add(&describe_share_group_offsets::Request { groups });
+        let topics = vec![delete_share_group_offsets::RequestTopic { topic_name: LOG.into() }];
+        self.add(&delete_share_group_offsets::Request { group_id: id(), topics });
+
+        let join = share_group_heartbeat::Request {
+            group_id: id(),
+            member_id: "member".into(),
+            subscribed_topic_names: Some(vec![LOG.into()]),
+            ..Default::default()
+        };
+        self.add_and_keep(1, &join);
+        self.add(&share_group_describe::Request { group_ids: vec![id()], ..Default::default() });
+
+        let member_id = Some(join.member_id);
+        let mut topics = vec![share_fetch::RequestTopic { topic_id: LOG_ID, partitions: vec![Default::default()] }];
+        let fetch = share_fetch::Request {
+            group_id: Some(id()),
+            member_id: member_id.clone(),
+            max_records: 2,
+            topics: topics.clone(),
+            ..Default::default()
+        };
+        self.add_and_keep(2, &fetch);
+        let mut acknowledge = share_acknowledge::Request {
+            group_id: Some(id()),
+            member_id,
+            share_session_epoch: -1,
+            topics: topics.clone(),
+            ..Default::default()
+        };
+        self.add(&acknowledge);
+        // Earlier inputs decide which offsets the fetch has acquired, so this one may be refused.
+        let batch = share_fetch::AcknowledgementBatch { first_offset: 0, last_offset: 1, acknowledge_types: vec![1, 2] };
+        topics[0].partitions[0].acknowledgement_batches.push(batch);
+        acknowledge.topics = topics;
+        self.add(&acknowledge);
         self.before.clear();
     }
 

@@ -8,11 +8,12 @@ use futures_util::{Stream, StreamExt as _};
 use quipu_formats::peer::peers_client::PeersClient;
 use quipu_formats::peer::peers_server::Peers;
 use quipu_formats::peer::{
-    CompareReply, CompareRequest, ConfirmDownReply, ConfirmDownRequest, ConfirmStoreReply, ConfirmStoreRequest,
-    FetchChunkReply, FetchChunkRequest, FetchReply, FetchRequest, ForwardPageReply, ForwardPageRequest, Frame,
-    HandOverReply, HandOverRequest, HelloReply, HelloRequest, JoinReply, JoinRequest, LocateReply, LocateRequest,
-    ProposeReply, ProposeRequest, RelayMessage, SecureChunksReply, SecureChunksRequest, StatusReply, StatusRequest,
-    StoreDeadLettersReply, StoreDeadLettersRequest, TransactReply, TransactRequest,
+    AdministerQueuesReply, AdministerQueuesRequest, CompareReply, CompareRequest, ConfirmDownReply, ConfirmDownRequest,
+    ConfirmStoreReply, ConfirmStoreRequest, FetchChunkReply, FetchChunkRequest, FetchReply, FetchRequest,
+    ForwardPageReply, ForwardPageRequest, Frame, HandOverReply, HandOverRequest, HelloReply, HelloRequest, JoinReply,
+    JoinRequest, LocateReply, LocateRequest, ProposeReply, ProposeRequest, RelayMessage, SecureChunksReply,
+    SecureChunksRequest, StatusReply, StatusRequest, StoreDeadLettersReply, StoreDeadLettersRequest, TransactReply,
+    TransactRequest,
 };
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
@@ -141,6 +142,7 @@ relay! {
     confirm_down(ConfirmDownRequest) -> ConfirmDownReply, repeatable: Yes;
     compare(CompareRequest) -> CompareReply, repeatable: Yes;
     store_dead_letters(StoreDeadLettersRequest) -> StoreDeadLettersReply, repeatable: Yes;
+    administer_queues(AdministerQueuesRequest) -> AdministerQueuesReply, repeatable: Yes;
     transact(TransactRequest) -> TransactReply, repeatable: Yes;
     locate(LocateRequest) -> LocateReply, repeatable: Yes;
     hand_over(HandOverRequest) -> HandOverReply, repeatable: Yes;

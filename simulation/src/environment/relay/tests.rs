@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use futures_util::Stream;
 use quipu_formats::peer::peers_server::Peers;
 use quipu_formats::peer::{
-    CompareReply, CompareRequest, ConfirmDownReply, ConfirmDownRequest, ConfirmStoreReply, ConfirmStoreRequest,
-    FetchChunkReply, FetchChunkRequest, FetchReply, FetchRequest, ForwardPageReply, ForwardPageRequest, Frame,
-    HandOverReply, HandOverRequest, HelloReply, HelloRequest, Introduction, JoinReply, JoinRequest, LocateReply,
-    LocateRequest, Piece, ProposeReply, ProposeRequest, RelayMessage, SecureChunksReply, SecureChunksRequest,
-    StatusReply, StatusRequest, StoreDeadLettersReply, StoreDeadLettersRequest, TransactReply, TransactRequest, frame,
+    AdministerQueuesReply, AdministerQueuesRequest, CompareReply, CompareRequest, ConfirmDownReply, ConfirmDownRequest,
+    ConfirmStoreReply, ConfirmStoreRequest, FetchChunkReply, FetchChunkRequest, FetchReply, FetchRequest,
+    ForwardPageReply, ForwardPageRequest, Frame, HandOverReply, HandOverRequest, HelloReply, HelloRequest,
+    Introduction, JoinReply, JoinRequest, LocateReply, LocateRequest, Piece, ProposeReply, ProposeRequest,
+    RelayMessage, SecureChunksReply, SecureChunksRequest, StatusReply, StatusRequest, StoreDeadLettersReply,
+    StoreDeadLettersRequest, TransactReply, TransactRequest, frame,
 };
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
@@ -92,6 +93,13 @@ impl Peers for Echo {
     }
 
     async fn transact(&self, _: Request<TransactRequest>) -> Result<Response<TransactReply>, Status> {
+        Err(Status::unimplemented("not asked"))
+    }
+
+    async fn administer_queues(
+        &self,
+        _: Request<AdministerQueuesRequest>,
+    ) -> Result<Response<AdministerQueuesReply>, Status> {
         Err(Status::unimplemented("not asked"))
     }
 

@@ -1426,6 +1426,84 @@ pub struct StoreDeadLettersReply {
     #[prost(uint64, tag = "3")]
     pub stored_end: u64,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AdministerQueuesRequest {
+    #[prost(message, optional, tag = "1")]
+    pub from: ::core::option::Option<Introduction>,
+    #[prost(uint64, tag = "2")]
+    pub to: u64,
+    /// The user whose permissions the sender has checked; empty without access control.
+    #[prost(string, tag = "3")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "4")]
+    pub tasks: ::prost::alloc::vec::Vec<QueueTask>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueueTask {
+    #[prost(uint64, tag = "1")]
+    pub log: u64,
+    #[prost(string, tag = "2")]
+    pub queue: ::prost::alloc::string::String,
+    #[prost(oneof = "queue_task::Action", tags = "3, 4, 5")]
+    pub action: ::core::option::Option<queue_task::Action>,
+}
+/// Nested message and enum types in `QueueTask`.
+pub mod queue_task {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Describe {}
+    /// Makes the queue begin at an offset, or at the nearest one that its log has. Creates it if necessary.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Begin {
+        #[prost(uint64, tag = "1")]
+        pub offset: u64,
+        /// All settings, for a new queue.
+        #[prost(message, optional, tag = "2")]
+        pub config: ::core::option::Option<::quipu_protocol::v1::QueueConfig>,
+        /// See quipu.v1.SeekQueueRequest.
+        #[prost(uint64, tag = "3")]
+        pub request_id: u64,
+    }
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Delete {}
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Action {
+        #[prost(message, tag = "3")]
+        Describe(Describe),
+        #[prost(message, tag = "4")]
+        Begin(Begin),
+        #[prost(message, tag = "5")]
+        Delete(Delete),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AdministerQueuesReply {
+    #[prost(message, optional, tag = "1")]
+    pub refusal: ::core::option::Option<Refusal>,
+    /// One for each task.
+    #[prost(message, repeated, tag = "2")]
+    pub outcomes: ::prost::alloc::vec::Vec<QueueTaskOutcome>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QueueTaskOutcome {
+    /// Unset after a success.
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<::quipu_protocol::v1::Error>,
+    /// Set for a described queue that exists.
+    #[prost(message, optional, tag = "2")]
+    pub progress: ::core::option::Option<QueueProgress>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueueProgress {
+    /// All records before this offset are finished.
+    #[prost(uint64, tag = "1")]
+    pub position: u64,
+    /// Number of the jobs that wait or are locked.
+    #[prost(uint64, tag = "2")]
+    pub lag: u64,
+    /// The log's end.
+    #[prost(uint64, tag = "3")]
+    pub end: u64,
+}
 /// The client of `Peers`.
 pub mod peers_client {
     use ::quipu_protocol::grpc;
@@ -1586,6 +1664,19 @@ pub mod peers_client {
                 request: tonic::Request<super::StoreDeadLettersRequest>,
             ) -> grpc::Answer<'_, super::StoreDeadLettersReply> {
                 client.unary("/quipu.peer.v1.Peers/StoreDeadLetters", request)
+            }
+            call(&mut self.0, request.into_request())
+        }
+        /// Describes, moves or deletes queues of logs that the node leads. May be repeated. Level 2.
+        pub fn administer_queues(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AdministerQueuesRequest>,
+        ) -> grpc::Answer<'_, super::AdministerQueuesReply> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::AdministerQueuesRequest>,
+            ) -> grpc::Answer<'_, super::AdministerQueuesReply> {
+                client.unary("/quipu.peer.v1.Peers/AdministerQueues", request)
             }
             call(&mut self.0, request.into_request())
         }
@@ -1765,6 +1856,13 @@ pub mod peers_server {
             request: tonic::Request<super::StoreDeadLettersRequest>,
         ) -> impl Future<
             Output = Result<tonic::Response<super::StoreDeadLettersReply>, tonic::Status>,
+        > + Send;
+        /// Describes, moves or deletes queues of logs that the node leads. May be repeated. Level 2.
+        fn administer_queues(
+            &self,
+            request: tonic::Request<super::AdministerQueuesRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::AdministerQueuesReply>, tonic::Status>,
         > + Send;
         /// Returns a chunk of a log's checkpoints or archive, if the node has an intact copy.
         fn fetch_chunk(
@@ -1963,6 +2061,15 @@ pub mod peers_server {
                             service,
                             |service, request| Box::pin(
                                 service.store_dead_letters(request),
+                            ),
+                        )
+                }
+                "/quipu.peer.v1.Peers/AdministerQueues" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(
+                                service.administer_queues(request),
                             ),
                         )
                 }

@@ -635,7 +635,7 @@ pub struct CatalogCommand {
     pub level: u32,
     #[prost(
         oneof = "catalog_command::Command",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28"
     )]
     pub command: ::core::option::Option<catalog_command::Command>,
 }
@@ -694,6 +694,9 @@ pub mod catalog_command {
         SetStore(super::SetStore),
         #[prost(message, tag = "27")]
         RaiseLevel(super::RaiseLevel),
+        /// Level 2.
+        #[prost(message, tag = "28")]
+        ChangeGroupSettings(super::ChangeGroupSettings),
     }
 }
 /// First command of the catalog, with the nodes that bootstrapped the cluster. Each
@@ -1054,6 +1057,42 @@ pub struct Catalog {
     /// Level of the cluster.
     #[prost(uint32, tag = "23")]
     pub level: u32,
+    /// Sorted by group. Level 2.
+    #[prost(message, repeated, tag = "24")]
+    pub group_settings: ::prost::alloc::vec::Vec<GroupSettings>,
+}
+/// The settings of one of Kafka's groups that differ from the defaults. The group need not exist.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GroupSettings {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    /// User that has chosen the first one; empty without access control.
+    #[prost(string, tag = "2")]
+    pub owner: ::prost::alloc::string::String,
+    /// Sorted by name.
+    #[prost(message, repeated, tag = "3")]
+    pub settings: ::prost::alloc::vec::Vec<GroupSetting>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GroupSetting {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Unset only in a change, where it resets the setting.
+    #[prost(string, optional, tag = "2")]
+    pub value: ::core::option::Option<::prost::alloc::string::String>,
+    /// User that has chosen the value, if its effect needs a permission of that user.
+    #[prost(string, tag = "3")]
+    pub user: ::prost::alloc::string::String,
+}
+/// Sets and resets settings of a group. May be repeated.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangeGroupSettings {
+    /// Its owner is the caller.
+    #[prost(message, optional, tag = "1")]
+    pub change: ::core::option::Option<GroupSettings>,
+    /// True if all settings that the change omits are reset.
+    #[prost(bool, tag = "2")]
+    pub replaces_all: bool,
 }
 /// A cluster from which another one was recovered.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2072,11 +2111,30 @@ pub struct ConsumerGroupCommand {
     pub sender: ::core::option::Option<ConsumerId>,
     #[prost(message, optional, tag = "3")]
     pub owner: ::core::option::Option<Owner>,
-    #[prost(oneof = "consumer_group_command::Action", tags = "4, 5, 6, 7, 8, 9, 10, 11")]
+    #[prost(
+        oneof = "consumer_group_command::Action",
+        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13"
+    )]
     pub action: ::core::option::Option<consumer_group_command::Action>,
 }
 /// Nested message and enum types in `ConsumerGroupCommand`.
 pub mod consumer_group_command {
+    /// A heartbeat in a share group that changes something. The sender's generation is the member's epoch:
+    /// 0 to join, -1 to leave.
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct ShareHeartbeat {
+        /// With its whole subscription, and without `progress`.
+        #[prost(message, optional, tag = "1")]
+        pub member: ::core::option::Option<super::Consumer>,
+    }
+    /// Changes ConsumerGroup.shared_topics of a share group without members. Creates the group if necessary.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct ChangeSharedTopics {
+        #[prost(uint64, repeated, tag = "1")]
+        pub added: ::prost::alloc::vec::Vec<u64>,
+        #[prost(uint64, repeated, tag = "2")]
+        pub removed: ::prost::alloc::vec::Vec<u64>,
+    }
     #[derive(Clone, PartialEq, ::prost::Message)]
     pub struct Join {
         #[prost(message, optional, tag = "1")]
@@ -2177,6 +2235,11 @@ pub mod consumer_group_command {
         Delete(super::Blank),
         #[prost(message, tag = "11")]
         Reconcile(Reconcile),
+        /// Level 2.
+        #[prost(message, tag = "12")]
+        ShareHeartbeat(ShareHeartbeat),
+        #[prost(message, tag = "13")]
+        ChangeSharedTopics(ChangeSharedTopics),
     }
 }
 /// Removes expired consumer groups, and the offsets of deleted logs.
@@ -2291,6 +2354,10 @@ pub struct ConsumerGroup {
     /// CommittedOffset.arrival of the last commit.
     #[prost(uint64, tag = "16")]
     pub last_arrival: u64,
+    /// Ids of the topics in whose partitions a share group may have queues, ascending. A share group is
+    /// server-assigned, and has the protocol type `share`. Level 2.
+    #[prost(uint64, repeated, tag = "17")]
+    pub shared_topics: ::prost::alloc::vec::Vec<u64>,
 }
 /// The old part of a log.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2474,6 +2541,9 @@ pub struct ImportCluster {
     /// Level of the original. A cluster with a lower one refuses the import.
     #[prost(uint32, tag = "4")]
     pub level: u32,
+    /// Level 2.
+    #[prost(message, repeated, tag = "5")]
+    pub group_settings: ::prost::alloc::vec::Vec<GroupSettings>,
 }
 #[derive(PartialOrd, Ord)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

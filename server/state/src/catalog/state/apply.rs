@@ -81,6 +81,9 @@ impl Catalog {
             Command::ChangeTopic(change) => {
                 self.change_topic(change).map_or_else(Outcome::Error, Outcome::TopicChanged)
             }
+            Command::ChangeGroupSettings(change) => {
+                self.change_group_settings(change).map_or_else(Outcome::Error, Outcome::Done)
+            }
             Command::CreateCoordinators(creation) => self.create_coordinators(&creation),
             Command::AllocateProducers(request) => self.allocate_producers(request),
 

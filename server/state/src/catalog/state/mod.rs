@@ -2,6 +2,7 @@
 
 mod apply;
 mod default_replicas;
+mod group_settings;
 mod internal_groups;
 mod leader_epochs;
 mod level;
@@ -38,6 +39,7 @@ use quipu_raft::machine::GroupLevel;
 use super::changes::{Affected, Changes};
 use super::{AccessRules, FIRST_ALLOTTED_REPLICA};
 
+pub use group_settings::COPY_DEAD_LETTERS;
 pub use leader_epochs::{Ancestry, LeaderEpoch};
 pub use logs::{CatalogLog, GroupKind, Move, Place};
 pub use names::logs_matching;
@@ -92,6 +94,8 @@ pub struct Catalog {
     pub(super) loads: Loads,
     pub(super) owners: Owners,
     topics: topics::Topics,
+    /// The settings of Kafka's groups, by the ids of these.
+    group_settings: BTreeMap<String, Arc<quipu_formats::stored::GroupSettings>>,
     pub(super) access: Arc<AccessRules>,
     /// Id for the next log or coordinator.
     pub(super) next_log: u64,
@@ -136,6 +140,7 @@ impl Default for Catalog {
             loads: Loads::default(),
             owners: Owners::default(),
             topics: topics::Topics::default(),
+            group_settings: BTreeMap::new(),
             access: Arc::default(),
             next_log: LogId::CATALOG.get() + 1,
             next_replica: FIRST_ALLOTTED_REPLICA,

@@ -58,7 +58,7 @@ impl Catalog {
     }
 
     /// Returns the part of this catalog that a backup keeps beside logs and topics: the access rules without tokens,
-    /// the defaults of topics, and the number after which a restored cluster continues.
+    /// the defaults of topics, the settings of groups, and the number after which a restored cluster continues.
     pub fn export(&self) -> stored::ImportCluster {
         let access = self.access.to_stored().map(|rules| stored::AccessRules {
             tokens: Vec::new(),
@@ -70,6 +70,7 @@ impl Catalog {
             level: self.level().get(),
             access,
             topic_defaults: super::topics::to_property_list(self.topic_defaults()),
+            group_settings: self.group_settings_to_stored(),
         }
     }
 
@@ -82,6 +83,7 @@ impl Catalog {
             .map_err(|error| ApiError::invalid_argument("state", error))?;
         Arc::make_mut(&mut self.access).add_missing(rules);
         self.add_missing_defaults(import.topic_defaults);
+        self.add_missing_group_settings(import.group_settings);
         self.numbered_after = self.numbered_after.max(import.numbered_after);
         self.next_log = self.next_log.max(self.numbered_after + 1);
         self.changed(Affected::NoLog);

@@ -52,6 +52,7 @@ impl Catalog {
             topics,
             deleted_topics,
             topic_defaults,
+            group_settings: self.group_settings_to_stored(),
             cluster_id: self.cluster.get(),
             level: self.level().get(),
             nodes: self.nodes.iter().map(|(&id, node)| node.to_stored(id)).collect(),
@@ -104,6 +105,7 @@ impl Catalog {
             access: Arc::new(AccessRules::from_stored(snapshot.access.unwrap_or_default())?),
             ..Self::default()
         };
+        catalog.add_missing_group_settings(snapshot.group_settings);
         for node in snapshot.nodes {
             catalog.nodes.insert(NodeId::new(node.id), CatalogNode::from_stored(node));
         }

@@ -1,6 +1,6 @@
 //! One consumer group, with what both protocols have in common. Each action checks everything before it changes anything.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_formats::stored::consumer_group_command::Action;
 use quipu_formats::stored::{CommittedOffset, Consumer, ConsumerId};
@@ -42,8 +42,10 @@ pub struct ConsumerGroup {
     pub offsets: BTreeMap<LogId, CommittedOffset>,
     /// Offsets of open transactions, by producer id and log.
     pub pending: BTreeMap<(i64, LogId), CommittedOffset>,
-    /// True if any member uses `group.protocol=consumer`, so that the coordinator computes the assignments. An empty
-    /// consumer group keeps the last value.
+    /// The topics in whose partitions a share group may have queues. Each counts like an offset against the limits.
+    pub shared_topics: BTreeSet<LogId>,
+    /// True if the coordinator computes the assignments: in a share group, or if any member uses
+    /// `group.protocol=consumer`. An empty consumer group keeps the last value.
     pub is_server_assigned: bool,
     /// The user that has created the consumer group, and whose quotas it counts against.
     pub owner: Owner,
@@ -83,6 +85,14 @@ impl ConsumerGroup {
             Action::TimeOut(step) => self.time_out(step),
             Action::Reconcile(heartbeat) => {
                 self.reconcile(&sender.unwrap_or_default(), &heartbeat, fits)?;
+                1
+            }
+            Action::ShareHeartbeat(heartbeat) => {
+                self.on_share_heartbeat(&sender.unwrap_or_default(), heartbeat.member.unwrap_or_default(), fits)?;
+                1
+            }
+            Action::ChangeSharedTopics(change) => {
+                self.change_shared_topics(&change, fits)?;
                 1
             }
             Action::Leave(leave) => self.remove(&leave.members),
@@ -147,7 +157,9 @@ impl ConsumerGroup {
         if removed == 0 {
             return 0;
         }
-        if self.is_server_assigned {
+        if self.is_share_group() {
+            self.begin_share_generation();
+        } else if self.is_server_assigned {
             self.assign_targets();
             self.downgrade_if_all_classic();
         } else {
@@ -165,10 +177,11 @@ impl ConsumerGroup {
     }
 
     /// Returns true if the consumer group has neither members nor pending offsets, and was last used longer ago than
-    /// its retention.
+    /// its retention. A share group stays as long as it has topics, because its queues never expire.
     pub(in crate::coordinator) fn has_expired(&self, now: Timestamp) -> bool {
         let keep_ms = if self.offsets.is_empty() { UNUSED_MS } else { self.retention_ms };
-        !self.is_in_use() && now.get() > self.used_at.get().saturating_add_unsigned(keep_ms)
+        let is_unused = !self.is_in_use() && self.shared_topics.is_empty();
+        is_unused && now.get() > self.used_at.get().saturating_add_unsigned(keep_ms)
     }
 
     /// Returns true if the consumer group has members, or offsets of open transactions.
@@ -182,7 +195,7 @@ impl ConsumerGroup {
         Usage {
             groups: 1,
             members: self.members.len(),
-            offsets: self.offsets.len() + self.pending.len(),
+            offsets: self.offsets.len() + self.pending.len() + self.shared_topics.len(),
             bytes: self.bytes + partitions * PARTITION_BYTES,
         }
     }

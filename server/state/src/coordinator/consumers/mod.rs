@@ -2,7 +2,8 @@
 //!
 //! A consumer group uses one of two protocols. In the `classic` protocol, a member computes the assignments. In the
 //! protocol of Kafka 4, the coordinator computes them, and `reconciliation` moves the partitions. Both store `offsets`
-//! in the same way. While a consumer group changes its protocol, its members are `mixed`.
+//! in the same way. While a consumer group changes its protocol, its members are `mixed`. The members of a share group
+//! need neither an assignor nor offsets, and follow `sharing`.
 //!
 //! Every step is an entry, so that a rebalance continues under the coordinator's next leader. Only the timers are in the
 //! leader's memory.
@@ -17,6 +18,7 @@ mod group;
 mod mixed;
 mod offsets;
 mod reconciliation;
+mod sharing;
 mod snapshot;
 mod targets;
 #[cfg(test)]
@@ -69,9 +71,18 @@ impl ConsumerGroups {
         let stored::ConsumerGroupCommand { group: id, sender, owner, action } = command;
         let action = action.ok_or(Refused::UnknownGroup)?;
         let exists = self.groups.contains_key(&id);
-        let may_create = matches!(action, Action::Join(_) | Action::Commit(_) | Action::Reconcile(_));
-        if !exists && !may_create {
-            return Err(Refused::UnknownGroup);
+        let may_create = matches!(
+            action,
+            Action::Join(_)
+                | Action::Commit(_)
+                | Action::Reconcile(_)
+                | Action::ShareHeartbeat(_)
+                | Action::ChangeSharedTopics(_)
+        );
+        match self.groups.get(&id) {
+            Some(group) => group.check_kind(&action)?,
+            None if may_create => {}
+            None => return Err(Refused::UnknownGroup),
         }
         let transaction = if let Action::Commit(commit) = &action { commit.transaction.clone() } else { None };
         if transaction.as_ref().is_some_and(|key| !self.transactions.admits(key)) {
@@ -151,7 +162,8 @@ impl ConsumerGroups {
             Some(v1::GroupOffset { log_id: log, offset, metadata, committed_at })
         };
         let mut exported = Vec::new();
-        for (id, group) in &self.groups {
+        // The queues of a share group are saved with their logs.
+        for (id, group) in self.groups.iter().filter(|(_, group)| !group.is_share_group()) {
             let offsets = group.offsets_after(decided_at).into_iter().filter_map(export).collect();
             exported.push(v1::GroupOffsets { group: id.clone(), offsets });
         }

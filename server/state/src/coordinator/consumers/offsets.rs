@@ -131,10 +131,11 @@ impl ConsumerGroup {
         }
     }
 
-    /// Returns the logs that have a committed or a pending offset. A log may occur several times.
+    /// Returns the logs that have a committed or a pending offset, and the first log of each shared topic. A log may occur
+    /// several times.
     pub(in crate::coordinator) fn logs(&self) -> impl Iterator<Item = LogId> {
         let pending = self.pending.keys().map(|(_, log)| *log);
-        self.offsets.keys().copied().chain(pending)
+        self.offsets.keys().copied().chain(pending).chain(self.shared_topics.iter().copied())
     }
 
     fn store_pending(&mut self, producer: i64, offset: CommittedOffset) {
@@ -161,6 +162,7 @@ impl ConsumerGroup {
     /// Deletes the committed and the pending offsets of `logs`. Returns the number of the committed ones.
     pub(super) fn delete_offsets(&mut self, logs: &BTreeSet<u64>) -> usize {
         self.take_pending(|_, log| logs.contains(&log.get()));
+        self.shared_topics.retain(|topic| !logs.contains(&topic.get()));
         let deleted: Vec<LogId> = self.offsets.keys().copied().filter(|log| logs.contains(&log.get())).collect();
         for log in &deleted {
             if let Some(offset) = self.offsets.remove(log) {

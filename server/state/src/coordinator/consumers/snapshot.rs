@@ -30,6 +30,7 @@ impl ConsumerGroup {
             pending,
             retention_ms: self.retention_ms,
             last_arrival: self.last_arrival,
+            shared_topics: self.shared_topics.iter().map(|topic| topic.get()).collect(),
             owner: self.owner.to_stored(),
         }
     }
@@ -56,6 +57,7 @@ impl ConsumerGroup {
             members,
             offsets,
             pending,
+            shared_topics: stored.shared_topics.into_iter().map(LogId::new).collect(),
             is_server_assigned: stored.is_server_assigned,
             owner: Owner::from_stored(stored.owner),
             step: stored.step,

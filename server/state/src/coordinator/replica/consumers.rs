@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quipu_formats::stored::consumer_group_command::{Action, Assign, Join, Reconcile};
+use quipu_formats::stored::consumer_group_command::{Action, Assign, Join, Reconcile, ShareHeartbeat};
 use quipu_formats::stored::{self, Consumer, ConsumerId, NamedBytes, TopicPartition};
 use quipu_protocol::v1::ConsumerGroupState as State;
 
@@ -216,6 +216,29 @@ impl CoordinatorReplica {
             Ok(Some((member.progress.clone().unwrap_or_default(), group.state)))
         };
         self.inner.shared.wait_for_consumer_group(id, sender, progress).await
+    }
+
+    /// Applies the heartbeat of a `member` of a share group, with an entry only if it changes something. Returns the member
+    /// with its epoch.
+    ///
+    /// # Errors
+    /// If the member has to join again.
+    pub async fn update_sharer(
+        &self,
+        id: &str,
+        owner: &Owner,
+        sender: &ConsumerId,
+        member: Consumer,
+    ) -> Result<Consumer, CoordinatorError> {
+        let is_unchanged = self.group().view(|coordinator| {
+            let group = coordinator.consumers.all().get(id);
+            group.is_some_and(|group| group.is_unchanged_by_sharer(sender, &member))
+        });
+        if !is_unchanged {
+            let heartbeat = Action::ShareHeartbeat(ShareHeartbeat { member: Some(member) });
+            self.change_consumers(id, owner, Some(sender.clone()), heartbeat).await?;
+        }
+        self.renew_member(id, sender).await
     }
 
     /// Applies an action other than a join. Returns the number of things that it has changed.

@@ -17,7 +17,7 @@ use quipu_formats::stored::commit_cursor::Expected;
 use quipu_formats::stored::{self, dead_letter::Cause};
 use quipu_protocol::batch::{self, BatchBuilder, BatchLimits, Compression, Header, Record};
 use quipu_protocol::queues::headers;
-use quipu_protocol::{CursorName, LogConfig, LogName, Offset, QueueName, Timestamp, point};
+use quipu_protocol::{ConsumerGroupId, CursorName, LogConfig, LogName, Offset, QueueName, Timestamp, point};
 
 use super::proposals::{QueueAction, QueueCommands};
 use super::requests::is_for;
@@ -30,6 +30,9 @@ const MAX_LETTERS: usize = 500;
 
 /// Maximum size of a batch with several dead letters, in bytes.
 const MAX_BATCH_BYTES: usize = 1 << 20;
+
+/// Prefix of the further headers that the dead letters of a share group have (KIP-1191).
+const KAFKA_HEADERS: &str = "__dlq.errors.";
 
 /// The oldest dead letters of a queue, as of one moment.
 pub(super) struct Unstored {
@@ -79,9 +82,8 @@ impl Letter {
     fn to_record(&self, job: Option<&Record>, source: &LogName, queue: &QueueName, now: Timestamp) -> Record {
         let empty = Record { timestamp: now, key: None, value: None, headers: Vec::new() };
         let mut record = job.map_or(empty, |job| Record { timestamp: now, ..job.clone() });
-        record
-            .headers
-            .retain(|header| !header.key.starts_with(headers::DEAD_LETTER) && header.key != headers::ONLY_QUEUE);
+        let is_of_earlier_end = |key: &str| key.starts_with(headers::DEAD_LETTER) || key.starts_with(KAFKA_HEADERS);
+        record.headers.retain(|header| !is_of_earlier_end(&header.key) && header.key != headers::ONLY_QUEUE);
         let mut add =
             |key: &str, value: String| record.headers.push(Header { key: key.to_owned(), value: Some(value.into()) });
         add(headers::LOG, source.to_string());
@@ -100,7 +102,31 @@ impl Letter {
         if !self.reason.is_empty() {
             add(headers::REASON, self.reason.clone());
         }
+        if let Some(group) = queue.share_group() {
+            for (name, value) in self.described_for_kafka(source, &group) {
+                add(&format!("{KAFKA_HEADERS}{name}"), value);
+            }
+        }
         record
+    }
+
+    /// Returns the values by which Kafka describes a dead letter of a share group, with the ends of their headers' names.
+    fn described_for_kafka(&self, source: &LogName, group: &ConsumerGroupId) -> [(&'static str, String); 6] {
+        // A plain log is the only partition of the topic with its name.
+        let (topic, partition) = source.as_str().split_once('/').unwrap_or((source.as_str(), "0"));
+        // Programs compare these texts, so they are Kafka's.
+        let message = match self.cause {
+            Cause::Rejected => "Offset rejected by client.",
+            Cause::Released | Cause::TimedOut => "Offset delivery count exceeded the threshold.",
+        };
+        [
+            ("topic", topic.to_owned()),
+            ("partition", partition.to_owned()),
+            ("offset", self.offset.to_string()),
+            ("group", group.to_string()),
+            ("delivery.count", self.attempts.to_string()),
+            ("message", message.to_owned()),
+        ]
     }
 }
 
@@ -118,7 +144,7 @@ impl DeadLetterSender<'_> {
         let access = &self.commands.waiting.options().dead_letters;
         let carrier = access.carrier().ok_or("the node is not running")?;
         let source = self.log.key().group;
-        let target = carrier.find(source, &unstored.log, &unstored.user)?;
+        let target = carrier.find(source, &unstored.queue, &unstored.log, &unstored.user)?;
         let turn = access.turn().await;
         let (records, mut end) = self.read(unstored, &target).await?;
         if !records.is_empty() {
@@ -164,7 +190,7 @@ impl DeadLetterSender<'_> {
             let to_record = |job| letter.to_record(job, &target.source, &unstored.queue, now);
             let record = match page.content(letter.offset) {
                 Content::Record(stored) if is_for(&unstored.queue, &stored.record) => {
-                    Some(to_record(Some(&stored.record)))
+                    Some(to_record(target.copies_jobs.then_some(&stored.record)))
                 }
                 Content::Unreadable(_) => Some(to_record(None)),
                 Content::Record(_) | Content::Gap { .. } => None,

@@ -79,6 +79,11 @@ impl Queue {
         &self.config
     }
 
+    /// User that has chosen the dead-letter log; empty without access control.
+    pub fn dead_letter_user(&self) -> &str {
+        &self.dead_letter_user
+    }
+
     /// First offset that is not finished.
     pub fn position(&self) -> Offset {
         self.jobs.all().next().map_or(self.next, |(offset, _)| offset)

@@ -72,7 +72,12 @@ impl Queue {
     fn acknowledge_all(&mut self, work: &stored::QueueWork, now: Timestamp) -> Vec<Outcome> {
         let answers = &work.acknowledgements;
         if work.is_atomic && answers.iter().any(|answer| self.outcome_of(answer, work.worker) != Outcome::Applied) {
-            return vec![Outcome::NotLocked; answers.len()];
+            // The worker can still tell from the outcomes that an earlier attempt has finished its jobs.
+            let unapplied = |answer| match self.outcome_of(answer, work.worker) {
+                Outcome::Finished => Outcome::Finished,
+                _ => Outcome::NotLocked,
+            };
+            return answers.iter().map(unapplied).collect();
         }
         let mut outcomes = Vec::with_capacity(answers.len());
         for answer in answers {

@@ -1,6 +1,7 @@
 //! The steps of a consumer group.
 
 mod mixed;
+mod sharing;
 
 use bytes::Bytes;
 use quipu_formats::stored::consumer_group_command::{Assign, Commit, DeleteOffsets, Join, Leave, Reconcile};
