@@ -7,6 +7,7 @@ use quipu_protocol::{CheckpointId, LogId, LogName, LogPattern, NodeId, Offset, T
 
 use crate::cluster::{CallError, Channel, MAX_MESSAGE_BYTES, Target};
 use crate::options::setters;
+use crate::queues::QueueDescription;
 use crate::requests::decode;
 use crate::wire::{FromMessage, MalformedResponse, TryFromMessage};
 use crate::{Client, LogSummary, RequestError};
@@ -110,7 +111,9 @@ pub struct LogContent {
     /// Its cursors: holds first, then by name. The logs of a page share a limit of 8000. Includes only holds, unless
     /// the caller may read or append.
     pub cursors: Vec<InspectedCursor>,
-    /// The newest checkpoints, within the same limit.
+    /// Its work queues, by name. The logs of a page share a limit of 2000.
+    pub queues: Vec<QueueDescription>,
+    /// The newest checkpoints, within the limit of the cursors.
     pub checkpoints: Vec<InspectedCheckpoint>,
     /// Holder of the writer epoch; empty for none.
     pub writer: String,
@@ -279,12 +282,17 @@ impl Client {
     }
 }
 
+fn content_of(mut content: v1::LogContent) -> Result<LogContent, MalformedResponse> {
+    let queues = std::mem::take(&mut content.queues).into_iter().map(TryFromMessage::of).collect::<Result<_, _>>()?;
+    Ok(LogContent { queues, ..LogContent::of(content) })
+}
+
 impl TryFromMessage<v1::InspectLogsResponse> for InspectedLogs {
     fn of(page: v1::InspectLogsResponse) -> Result<Self, MalformedResponse> {
         let mut logs = Vec::new();
         for inspected in page.logs {
             let summary: LogSummary = TryFromMessage::of(inspected.log.unwrap_or_default())?;
-            logs.push((summary, inspected.content.map(LogContent::of)));
+            logs.push((summary, inspected.content.map(content_of).transpose()?));
         }
         Ok(Self { logs, total: page.total, topics: page.topics })
     }

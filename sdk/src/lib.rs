@@ -111,9 +111,9 @@ pub use cursors::{Cursor, CursorCommit, CursorDescription, RenewingHold};
 pub use election::{WriterLease, WriterState, WriterWatch};
 pub use errors::{
     AccessError, AlterLogError, AppendError, CheckpointError, ClientError, ClusterMismatch, CreateLogError,
-    CursorError, DeleteLogError, Denial, Divergence, FailedAttempt, GroupError, LogError, Lost, PlacementError,
-    PositionError, ProposeError, QueueError, ReadError, ReplicaError, RequestError, ResyncError, RetryError, SendError,
-    StateDivergence, TopicError, TransactionError, TrimError, UpgradeError, WriterError,
+    CursorError, DeadLetterError, DeleteLogError, Denial, Divergence, FailedAttempt, GroupError, LogError, Lost,
+    PlacementError, PositionError, ProposeError, QueueError, ReadError, ReplicaError, RequestError, ResyncError,
+    SendError, StateDivergence, TopicError, TransactionError, TrimError, UpgradeError, WriterError,
 };
 pub use groups::{
     Committed, GroupConfig, GroupDescription, GroupMember, GroupReader, GroupRecords, GroupSummary, LogAssignment,
@@ -143,8 +143,8 @@ pub use partitioner::partition_for_key;
 pub use placement::{DiskLoss, Placement, PlacementDescription, StopCheck};
 pub use producer::{Append, Delivery, Producer, TopicProducer};
 pub use queues::{
-    Confirmation, Job, Queue, QueueConfig, QueueDescription, QueueStart, QueueTotals, RetriedDeadLetters, Worker,
-    WorkerConfig,
+    Confirmation, DeadLetter, DeadLetters, Job, Queue, QueueConfig, QueueDescription, QueueStart, QueueTotals,
+    RetriedDeadLetters, Worker, WorkerConfig,
 };
 pub use quotas::Quotas;
 pub use reader::{ReadRecord, Reader};

@@ -27,7 +27,7 @@ pub use cursors::CursorError;
 pub use groups::{GroupError, PositionError};
 pub use logs::{AlterLogError, CreateLogError, DeleteLogError, LogError, TrimError, WriterError};
 pub use placement::PlacementError;
-pub use queues::{QueueError, RetryError};
+pub use queues::{DeadLetterError, QueueError};
 pub use read::{Divergence, ReadError};
 pub(crate) use refusal::{CallError, Refusal};
 pub use replica::{Lost, ProposeError, ReplicaError, StateDivergence};
@@ -102,7 +102,7 @@ client_errors! {
     PositionError,
     ProposeError,
     QueueError,
-    RetryError,
+    DeadLetterError,
     ReadError,
     ReplicaError,
     RequestError,

@@ -67,11 +67,11 @@ impl QueueError {
     }
 }
 
-/// Error of [`Queue::retry_dead_letters`](crate::Queue::retry_dead_letters). Some dead letters may have been sent back. A
-/// further call continues behind them.
+/// Error of reading dead letters, or of [sending them back](crate::Queue::retry_dead_letters). Some may have been sent
+/// back then, and a further call continues behind them.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum RetryError {
+pub enum DeadLetterError {
     /// The queue discards its dead letters.
     #[error("the queue has no dead-letter log")]
     NoDeadLetterLog,
@@ -89,7 +89,7 @@ pub enum RetryError {
     Append(#[from] AppendError),
 }
 
-impl RetryError {
+impl DeadLetterError {
     /// True if the same call may succeed later. Repeating it is safe.
     pub fn is_retryable(&self) -> bool {
         match self {

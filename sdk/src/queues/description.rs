@@ -106,7 +106,7 @@ impl QueueStart {
 }
 
 /// State of a queue.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct QueueDescription {
     /// Its name.
@@ -138,6 +138,8 @@ pub struct QueueDescription {
     pub unstored_dead_letters: u64,
     /// Reason why the last attempt to store them has failed, if it has.
     pub dead_letter_problem: Option<String>,
+    /// Time since the last job has become a dead letter; `None` if there is none, or if dead letters were sent back since.
+    pub dead_letter_age: Option<Duration>,
     /// Number of workers that have a lock.
     pub workers: u64,
     /// Time since the oldest unfinished record was appended; `None` if there is none, or if the time cannot be read now.
@@ -194,6 +196,7 @@ impl TryFromMessage<v1::QueueDescription> for QueueDescription {
             locked: queue.locked,
             unstored_dead_letters: queue.unstored_dead_letters,
             dead_letter_problem: non_empty(queue.dead_letter_problem),
+            dead_letter_age: queue.dead_letter_age_ms.map(Duration::from_millis),
             workers: queue.workers,
             oldest_age: queue.oldest_age_ms.map(Duration::from_millis),
             is_holding: queue.is_holding,

@@ -1,6 +1,7 @@
 //! Work queues: each record of a log goes to one of any number of workers.
 
 mod address;
+mod dead_letters;
 mod description;
 mod driver;
 mod retry;
@@ -16,9 +17,10 @@ use tonic::{Response, Status};
 
 use crate::cluster::{Channel, Cluster, NodeResponse, Target};
 use crate::requests::decode;
-use crate::{ConfigError, LogRef, QueueError, RetryError};
+use crate::{ConfigError, DeadLetterError, LogRef, QueueError};
 use address::{QueueAddress, explain_old_node};
 
+pub use dead_letters::{DeadLetter, DeadLetters};
 pub use description::{QueueConfig, QueueDescription, QueueStart, QueueTotals};
 pub use retry::RetriedDeadLetters;
 pub use worker::{Confirmation, Job, Worker, WorkerConfig};
@@ -138,14 +140,20 @@ impl Queue {
         Worker::start(self.address.clone(), &config)
     }
 
+    /// Begins to read the queue's dead letters that were not sent back to it yet.
+    pub async fn dead_letters(&self) -> Result<DeadLetters, DeadLetterError> {
+        let log = self.describe().await?.dead_letter_log.ok_or(DeadLetterError::NoDeadLetterLog)?;
+        Box::pin(DeadLetters::open(&self.address, &log)).await
+    }
+
     /// Sends the queue's dead letters back to it, oldest first: at most `limit`, or else all that were stored before the
     /// call.
     ///
     /// Each becomes a new record of the queue's log, with all its attempts ahead. The log's other queues skip it, and its
     /// readers see it. The dead-letter log keeps its records. No dead letter is sent back twice, whatever fails.
-    pub async fn retry_dead_letters(&self, limit: Option<u64>) -> Result<RetriedDeadLetters, RetryError> {
-        let source = self.describe().await?.dead_letter_log.ok_or(RetryError::NoDeadLetterLog)?;
-        Box::pin(retry::send_back(&self.address, &source, limit)).await
+    pub async fn retry_dead_letters(&self, limit: Option<u64>) -> Result<RetriedDeadLetters, DeadLetterError> {
+        let letters = self.dead_letters().await?;
+        Box::pin(retry::send_back(&self.address, letters, limit)).await
     }
 
     /// Sends a change to the log's leader. Returns false if everything was as requested before.

@@ -8,14 +8,15 @@ use std::sync::Arc;
 use quipu_protocol::batch::{HEADER_BYTES, Header, Record};
 use quipu_protocol::queues::headers;
 use quipu_protocol::v1::cluster_client::ClusterClient;
-use quipu_protocol::{LogId, LogName, Offset, v1};
+use quipu_protocol::{LogId, Offset, v1};
 
 use super::address::QueueAddress;
+use super::dead_letters::DeadLetters;
 use crate::cluster::Target;
-use crate::requests::{decode, offsets};
+use crate::requests::decode;
 use crate::{
-    AppendError, Consistency, Cursor, CursorCommit, LogDescription, LogError, LogRef, Producer, ProducerConfig,
-    QueueError, ReadFrom, ReadRecord, Reader, ReaderConfig, RetryError,
+    AppendError, Cursor, CursorCommit, DeadLetterError, LogDescription, LogError, Producer, ProducerConfig, QueueError,
+    ReadRecord,
 };
 
 /// Maximum size of an append with several jobs, in bytes.
@@ -42,37 +43,26 @@ struct Destination {
     position: Option<Offset>,
 }
 
-/// Sends up to `limit` dead letters of `queue` from the log `source` back.
+/// Sends up to `limit` of the dead `letters` back to `queue`.
 pub(super) async fn send_back(
     queue: &QueueAddress,
-    source: &LogName,
+    mut letters: DeadLetters,
     limit: Option<u64>,
-) -> Result<RetriedDeadLetters, RetryError> {
-    let cluster = &queue.cluster;
-    let found = offsets(cluster, Target::Leader(source.clone()), source, 0, Consistency::Linearizable).await;
-    let found = found.map_err(|error| QueueError::from(LogError::of(source, error)))?;
-    let mut destination = Destination::open(queue, LogId::new(found.log_id)).await?;
-    let from = destination.position.unwrap_or_default().clamp(found.range.start(), found.range.end());
-    let config = ReaderConfig::default().from(ReadFrom::Offset(from)).follow(false);
-    let mut reader = Reader::new(Arc::clone(cluster), LogRef::new(source, destination.dead_letter_log), config);
-
+) -> Result<RetriedDeadLetters, DeadLetterError> {
+    let mut destination = Destination::open(queue, &letters).await?;
     let mut result = RetriedDeadLetters::default();
     let mut batch = Vec::new();
     let mut bytes = HEADER_BYTES;
-    let mut end = from;
+    let mut end = Offset::ZERO;
     while limit.is_none_or(|limit| result.retried < limit)
-        && let Some(letter) = reader.next().await?
-        && letter.offset < found.stable_end
+        && let Some(letter) = letters.next().await?
     {
-        let offset = letter.offset;
-        if !is_of(queue, &letter) {
-            continue;
-        }
-        if header(&letter, headers::TIMESTAMP).is_none() {
+        if !letter.has_content {
             result.unreadable += 1;
             continue;
         }
-        let job = to_job(queue, letter);
+        let offset = letter.record.offset;
+        let job = to_job(queue, letter.record);
         let job_bytes = destination.producer.buffer_bytes_with(0, &job).map_err(AppendError::from)?;
         if bytes + job_bytes > destination.batch_bytes && !batch.is_empty() {
             destination.append(std::mem::take(&mut batch), end).await?;
@@ -90,27 +80,21 @@ pub(super) async fn send_back(
 }
 
 impl Destination {
-    async fn open(queue: &QueueAddress, dead_letter_log: LogId) -> Result<Self, RetryError> {
-        let cursor = Cursor::new(Arc::clone(&queue.cluster), queue.log_ref(), queue.name.retry_cursor());
-        let mut described = cursor.get().await?;
-        if described.as_ref().is_some_and(|described| described.of != Some(dead_letter_log)) {
+    async fn open(queue: &QueueAddress, letters: &DeadLetters) -> Result<Self, DeadLetterError> {
+        let cursor = letters.cursor.clone();
+        let mut position = letters.retried.as_ref().and_then(|retried| retried.position);
+        if letters.retried.as_ref().is_some_and(|retried| retried.of != Some(letters.log)) {
             // The position belongs to a former dead-letter log.
             cursor.delete().await?;
-            described = None;
+            position = None;
         }
         let producer = Producer::start(Arc::clone(&queue.cluster), queue.log_ref(), ProducerConfig::default());
         let batch_bytes = max_batch_bytes(queue).await?.min(MAX_BATCH_BYTES) as usize;
-        Ok(Self {
-            producer,
-            cursor,
-            batch_bytes,
-            dead_letter_log,
-            position: described.and_then(|described| described.position),
-        })
+        Ok(Self { producer, cursor, batch_bytes, dead_letter_log: letters.log, position })
     }
 
     /// Appends `jobs`, and moves the cursor to `end` with them.
-    async fn append(&mut self, jobs: Vec<Record>, end: Offset) -> Result<(), RetryError> {
+    async fn append(&mut self, jobs: Vec<Record>, end: Offset) -> Result<(), DeadLetterError> {
         let commit: CursorCommit = self.cursor.at(end).of(self.dead_letter_log).expecting(self.position);
         self.producer.append_with(jobs, [commit]).await?;
         self.position = Some(end);
@@ -125,16 +109,6 @@ async fn max_batch_bytes(queue: &QueueAddress) -> Result<u32, QueueError> {
     let answer = queue.cluster.call(Target::Any, call).await.map_err(|error| LogError::of(&queue.log, error))?;
     let description: LogDescription = decode(answer)?;
     Ok(description.log.config.max_batch_bytes.unwrap_or(u32::MAX))
-}
-
-/// Returns true if `letter` is a dead letter of `queue`. Several queues may share a dead-letter log.
-fn is_of(queue: &QueueAddress, letter: &ReadRecord) -> bool {
-    header(letter, headers::LOG) == Some(queue.log.as_str().as_bytes())
-        && header(letter, headers::QUEUE) == Some(queue.name.as_str().as_bytes())
-}
-
-fn header<'a>(letter: &'a ReadRecord, key: &str) -> Option<&'a [u8]> {
-    letter.headers.iter().find(|header| header.key == key)?.value.as_deref()
 }
 
 /// Returns the job of a dead letter, for `queue` alone.

@@ -15,16 +15,18 @@ use crate::{
 };
 
 /// Implements [`FromMessage`] for structs, field by field. In `durations`, `age: from_millis(age_ms)` converts the
-/// message's number `age_ms` into the duration `age`.
+/// message's number `age_ms` into the duration `age`. The lists in `empty` are left to a conversion that can fail.
 macro_rules! structs {
     ($(
         $public:ident from $message:ident { $($field:ident),* }
-        $(durations { $($duration:ident: $from_unit:ident($number:ident)),* })?;
+        $(durations { $($duration:ident: $from_unit:ident($number:ident)),* })?
+        $(empty { $($empty:ident),* })?;
     )*) => {$(
         impl FromMessage<v1::$message> for $public {
             fn of(message: v1::$message) -> Self {
                 Self {
                     $($($duration: Duration::$from_unit(message.$number),)*)?
+                    $($($empty: Vec::new(),)*)?
                     $($field: FromMessage::of(message.$field),)*
                 }
             }
@@ -85,7 +87,7 @@ structs! {
     LogContent from LogContent {
         id, node, applied_index, is_awake, start, end, stable_end, newest, bytes, cursors, checkpoints, writer,
         writer_epoch
-    } durations { age: from_millis(age_ms) };
+    } durations { age: from_millis(age_ms) } empty { queues };
     LostObject from LostObject { start, kept_from, end, is_damaged };
     LostRecords from LostRecords { log, start, end };
     LowSpace from LowSpace { free_bytes, needed_bytes };

@@ -5,9 +5,9 @@ use std::fmt::Display;
 use std::io;
 
 use quipu_sdk::{
-    AccessError, AlterLogError, AppendError, CheckpointError, ConfigError, CreateLogError, CursorError, DeleteLogError,
-    GroupError, LogError, NameError, PlacementError, ProposeError, QueueError, ReadError, ReplicaError, RequestError,
-    ResyncError, RetryError, SendError, TopicError, TrimError, UpgradeError, WriterError,
+    AccessError, AlterLogError, AppendError, CheckpointError, ConfigError, CreateLogError, CursorError,
+    DeadLetterError, DeleteLogError, GroupError, LogError, NameError, PlacementError, ProposeError, QueueError,
+    ReadError, ReplicaError, RequestError, ResyncError, SendError, TopicError, TrimError, UpgradeError, WriterError,
 };
 
 /// Exit codes of failures. Scripts rely on them.
@@ -170,7 +170,7 @@ from_errors!(RequestError, LogError, ReadError, ResyncError, quipu_backup::Backu
 from_errors!(
     AccessError, CreateLogError, AlterLogError, DeleteLogError, CheckpointError, WriterError, GroupError,
     CursorError, SendError, AppendError, ReplicaError, ProposeError, PlacementError, TopicError,
-    UpgradeError, QueueError, RetryError;
+    UpgradeError, QueueError, DeadLetterError;
     |error| Self::from_change(error, error.is_retryable(), error.has_no_side_effects())
 );
 

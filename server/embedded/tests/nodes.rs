@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use quipu_embedded::prometheus_client::{encoding::text::encode, registry::Registry};
-use quipu_embedded::sdk::{Client, LogConfig, LogName, ProducerConfig, system};
+use quipu_embedded::sdk::{Client, LogConfig, LogName, ProducerConfig, QueueConfig, QueueName, WorkerConfig, system};
 use quipu_embedded::{Builder, ConfigError, LeaveError, Node, StartError};
 use quipu_sqlite::{Config, Database};
 use tempfile::TempDir;
@@ -60,6 +60,25 @@ async fn shutdown_releases_everything_for_the_next_start() {
         for node in nodes {
             node.shutdown().await;
         }
+    }
+}
+
+#[tokio::test]
+async fn workers_of_all_nodes_share_a_queue() {
+    let site = Site::new(7690);
+    let nodes = site.three().await;
+    let log: LogName = "orders".parse().unwrap();
+    let mut jobs = Vec::new();
+    for node in &nodes {
+        let offset = append(&node.client()).await;
+        let queue = node.client().queue(&log, &QueueName::default());
+        queue.create(QueueConfig::default()).await.unwrap();
+        let job = queue.worker(WorkerConfig::default()).unwrap().next().await.unwrap();
+        assert_eq!(job.offset.get(), offset, "the earlier jobs are locked for other workers");
+        jobs.push(job);
+    }
+    for job in jobs {
+        job.accept().await.unwrap();
     }
 }
 

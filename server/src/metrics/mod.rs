@@ -6,6 +6,7 @@
 
 mod logs;
 mod page;
+mod queues;
 mod security;
 mod states;
 
@@ -195,6 +196,7 @@ impl Collector for MetricsSnapshot {
         self.write_log_series(&mut page)?;
         self.write_group_series(&mut page)?;
         self.write_cursor_series(&mut page)?;
+        self.write_queue_series(&mut page)?;
         self.write_transactions(&mut page)?;
         self.write_chunks(&mut page)?;
         self.write_archives(&mut page)?;

@@ -8452,6 +8452,686 @@ pub mod tiers_server {
         }
     }
 }
+/// Settings of a queue. An unset field means the default in CreateQueue, and no change in
+/// AlterQueue. Responses set all fields.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueueConfig {
+    /// Time for which a job is locked for its worker, ms: 100 to 43,200,000. Default: 30,000.
+    #[prost(uint64, optional, tag = "1")]
+    pub lock_ms: ::core::option::Option<u64>,
+    /// Number of deliveries after which a job becomes a dead letter: 1 to 10,000. Default: 5.
+    #[prost(uint32, optional, tag = "2")]
+    pub max_attempts: ::core::option::Option<u32>,
+    /// Maximum number of jobs that were delivered and are not finished: 1 to 25,000. Further
+    /// records wait. Default: 10,000.
+    #[prost(uint32, optional, tag = "3")]
+    pub max_unfinished: ::core::option::Option<u32>,
+    /// Log that gets the dead letters. Empty discards them. Default: the name of the queue's
+    /// log, followed by ".dead". Needs the permission `append` on that log.
+    #[prost(string, optional, tag = "4")]
+    pub dead_letter_log: ::core::option::Option<::prost::alloc::string::String>,
+    /// Keeps unfinished records from retention and from key compaction, like the hold of a
+    /// cursor. Default: true.
+    #[prost(bool, optional, tag = "5")]
+    pub hold: ::core::option::Option<bool>,
+    /// Deletes the records that all queues of the log have finished. Default: false. Needs the
+    /// permission `delete` on the log.
+    #[prost(bool, optional, tag = "6")]
+    pub trim: ::core::option::Option<bool>,
+}
+/// Offset at which a queue begins.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueueStart {
+    /// Unset for the log's start.
+    #[prost(oneof = "queue_start::At", tags = "1, 2")]
+    pub at: ::core::option::Option<queue_start::At>,
+}
+/// Nested message and enum types in `QueueStart`.
+pub mod queue_start {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct End {}
+    /// Unset for the log's start.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum At {
+        /// From the log's start to its end.
+        #[prost(uint64, tag = "1")]
+        Offset(u64),
+        /// The log's last stable offset.
+        #[prost(message, tag = "2")]
+        End(End),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateQueueRequest {
+    #[prost(string, tag = "1")]
+    pub log: ::prost::alloc::string::String,
+    /// Name of the queue: 1 to 240 bytes of UTF-8 without control characters.
+    #[prost(string, tag = "2")]
+    pub queue: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub config: ::core::option::Option<QueueConfig>,
+    /// Ignored if the queue exists.
+    #[prost(message, optional, tag = "4")]
+    pub start: ::core::option::Option<QueueStart>,
+    /// See AppendRequest.
+    #[prost(uint64, tag = "5")]
+    pub log_id: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AlterQueueRequest {
+    #[prost(string, tag = "1")]
+    pub log: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub queue: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub change: ::core::option::Option<QueueConfig>,
+    /// See AppendRequest.
+    #[prost(uint64, tag = "4")]
+    pub log_id: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SeekQueueRequest {
+    #[prost(string, tag = "1")]
+    pub log: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub queue: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub start: ::core::option::Option<QueueStart>,
+    /// Random number of the request. It identifies repeated and late requests among the
+    /// queue's last 8 seeks. 0 for none.
+    #[prost(uint64, tag = "4")]
+    pub request_id: u64,
+    /// See AppendRequest.
+    #[prost(uint64, tag = "5")]
+    pub log_id: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteQueueRequest {
+    #[prost(string, tag = "1")]
+    pub log: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub queue: ::prost::alloc::string::String,
+    /// See AppendRequest.
+    #[prost(uint64, tag = "3")]
+    pub log_id: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueueChanged {
+    /// False if everything was as requested before.
+    #[prost(bool, tag = "1")]
+    pub changed: bool,
+    /// The log's id.
+    #[prost(uint64, tag = "2")]
+    pub log_id: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListQueuesRequest {
+    #[prost(string, tag = "1")]
+    pub log: ::prost::alloc::string::String,
+    /// See AppendRequest.
+    #[prost(uint64, tag = "2")]
+    pub log_id: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListQueuesResponse {
+    /// Sorted by name.
+    #[prost(message, repeated, tag = "1")]
+    pub queues: ::prost::alloc::vec::Vec<QueueDescription>,
+    /// The log's id.
+    #[prost(uint64, tag = "2")]
+    pub log_id: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueueDescription {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub config: ::core::option::Option<QueueConfig>,
+    /// User that has created it; empty without access control.
+    #[prost(string, tag = "3")]
+    pub owner: ::prost::alloc::string::String,
+    /// All records before this offset are finished.
+    #[prost(uint64, tag = "4")]
+    pub position: u64,
+    /// Number of jobs that wait for a worker. Offsets without a record count too, until the
+    /// queue reaches them: markers of transactions, aborted records, and compacted ones.
+    #[prost(uint64, tag = "5")]
+    pub waiting: u64,
+    /// Number of jobs that were released with a delay, which has not passed yet.
+    #[prost(uint64, tag = "6")]
+    pub delayed: u64,
+    /// Number of jobs that are locked.
+    #[prost(uint64, tag = "7")]
+    pub locked: u64,
+    /// Number of dead letters that are not in the dead-letter log yet.
+    #[prost(uint64, tag = "8")]
+    pub unstored_dead_letters: u64,
+    /// Reason why the last attempt to store them has failed; empty if it has not.
+    #[prost(string, tag = "9")]
+    pub dead_letter_problem: ::prost::alloc::string::String,
+    /// Number of workers that have a lock.
+    #[prost(uint64, tag = "10")]
+    pub workers: u64,
+    /// Time since the oldest unfinished record was appended, ms. Unset if there is none, or
+    /// if the time cannot be read now.
+    #[prost(uint64, optional, tag = "11")]
+    pub oldest_age_ms: ::core::option::Option<u64>,
+    /// True if the queue holds its unfinished records now.
+    #[prost(bool, tag = "12")]
+    pub is_holding: bool,
+    /// True if new records wait only because too many jobs are unfinished.
+    #[prost(bool, tag = "13")]
+    pub is_full: bool,
+    #[prost(message, optional, tag = "14")]
+    pub totals: ::core::option::Option<QueueTotals>,
+    /// Time since the last job has become a dead letter, ms. Unset if there is none, or if dead
+    /// letters were sent back since.
+    #[prost(uint64, optional, tag = "15")]
+    pub dead_letter_age_ms: ::core::option::Option<u64>,
+}
+/// Numbers of jobs since the creation of a queue.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueueTotals {
+    #[prost(uint64, tag = "1")]
+    pub accepted: u64,
+    /// Deliveries other than the first one of a job.
+    #[prost(uint64, tag = "2")]
+    pub redelivered: u64,
+    /// Jobs that were rejected, or have used up their attempts.
+    #[prost(uint64, tag = "3")]
+    pub dead_letters: u64,
+    /// Those of the dead letters that were discarded, because the queue had no log for them.
+    #[prost(uint64, tag = "4")]
+    pub discarded: u64,
+    /// Offsets that were trimmed from the log before the queue had finished them.
+    #[prost(uint64, tag = "5")]
+    pub trimmed: u64,
+}
+/// A request for jobs.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JobRequest {
+    /// Number that the worker gives to the new locks. While some of them last, a request with
+    /// the same number returns their jobs again, and locks no others. So a lost response
+    /// costs no attempt. 0 for none.
+    #[prost(uint64, tag = "1")]
+    pub lock: u64,
+    /// Maximum number of jobs: 1 to 1,000.
+    #[prost(uint32, tag = "2")]
+    pub max_jobs: u32,
+    /// Maximum size of the jobs in bytes, unless the first one is larger. 0 for the node's
+    /// limit.
+    #[prost(uint32, tag = "3")]
+    pub max_bytes: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReceiveRequest {
+    #[prost(string, tag = "1")]
+    pub log: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub queue: ::prost::alloc::string::String,
+    /// Random number that the worker has chosen for itself. Not 0.
+    #[prost(fixed64, tag = "3")]
+    pub worker: u64,
+    #[prost(message, optional, tag = "4")]
+    pub jobs: ::core::option::Option<JobRequest>,
+    /// Longest wait for a job, up to 60,000 ms. The wait does not keep the log awake.
+    #[prost(uint32, tag = "5")]
+    pub wait_ms: u32,
+    /// See AppendRequest.
+    #[prost(uint64, tag = "6")]
+    pub log_id: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Jobs {
+    /// By offset. May be empty, also before the end of the wait.
+    #[prost(message, repeated, tag = "1")]
+    pub jobs: ::prost::alloc::vec::Vec<Job>,
+    /// The queue's settings of these names. 0 without jobs.
+    #[prost(uint64, tag = "2")]
+    pub lock_ms: u64,
+    #[prost(uint32, tag = "3")]
+    pub max_attempts: u32,
+    /// The log's id.
+    #[prost(uint64, tag = "4")]
+    pub log_id: u64,
+}
+/// A record that is locked for a worker.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Job {
+    #[prost(uint64, tag = "1")]
+    pub offset: u64,
+    /// Number of this delivery, from 1.
+    #[prost(uint32, tag = "2")]
+    pub attempt: u32,
+    /// The record's timestamp, ms since 1970.
+    #[prost(int64, tag = "3")]
+    pub timestamp: i64,
+    #[prost(bytes = "bytes", optional, tag = "4")]
+    pub key: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(bytes = "bytes", optional, tag = "5")]
+    pub value: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(message, repeated, tag = "6")]
+    pub headers: ::prost::alloc::vec::Vec<JobHeader>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JobHeader {
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub value: ::core::option::Option<::prost::bytes::Bytes>,
+}
+/// A worker's answer for the jobs with consecutive offsets. It applies to all of them, or to none.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Acknowledgement {
+    #[prost(uint64, tag = "1")]
+    pub offset: u64,
+    /// Number of further jobs that follow the first one.
+    #[prost(uint32, tag = "2")]
+    pub following: u32,
+    /// The number of their locks, from JobRequest. 0 matches each lock of the worker.
+    #[prost(uint64, tag = "3")]
+    pub lock: u64,
+    #[prost(enumeration = "Verdict", tag = "4")]
+    pub verdict: i32,
+    /// For VERDICT_RELEASE: time before the next delivery, up to 604,800,000 ms (7 days).
+    #[prost(uint64, tag = "5")]
+    pub delay_ms: u64,
+    /// For VERDICT_RELEASE and VERDICT_REJECT: text for the dead letter, up to 200 bytes.
+    #[prost(string, tag = "6")]
+    pub reason: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AcknowledgeRequest {
+    #[prost(string, tag = "1")]
+    pub log: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub queue: ::prost::alloc::string::String,
+    #[prost(fixed64, tag = "3")]
+    pub worker: u64,
+    /// For up to 1,000 jobs in all. They are applied in order.
+    #[prost(message, repeated, tag = "4")]
+    pub acknowledgements: ::prost::alloc::vec::Vec<Acknowledgement>,
+    /// Afterwards returns all other jobs that are locked for the worker, like VERDICT_RETURN.
+    #[prost(bool, tag = "5")]
+    pub leaves: bool,
+    /// Unset for no further jobs.
+    #[prost(message, optional, tag = "6")]
+    pub jobs: ::core::option::Option<JobRequest>,
+    /// See AppendRequest.
+    #[prost(uint64, tag = "7")]
+    pub log_id: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AcknowledgeResponse {
+    /// One for each acknowledgement.
+    #[prost(enumeration = "AcknowledgementOutcome", repeated, tag = "1")]
+    pub outcomes: ::prost::alloc::vec::Vec<i32>,
+    /// Always set.
+    #[prost(message, optional, tag = "2")]
+    pub jobs: ::core::option::Option<Jobs>,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Verdict {
+    Unspecified = 0,
+    /// The job is finished, and is never delivered again.
+    Accept = 1,
+    /// The attempt has failed. The job is delivered again, or becomes a dead letter if this was
+    /// its last attempt.
+    Release = 2,
+    /// The job becomes a dead letter at once.
+    Reject = 3,
+    /// The time of the lock begins again.
+    Renew = 4,
+    /// The worker has not begun the job. It is delivered again, and this attempt does not count.
+    Return = 5,
+}
+impl Verdict {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "VERDICT_UNSPECIFIED",
+            Self::Accept => "VERDICT_ACCEPT",
+            Self::Release => "VERDICT_RELEASE",
+            Self::Reject => "VERDICT_REJECT",
+            Self::Renew => "VERDICT_RENEW",
+            Self::Return => "VERDICT_RETURN",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "VERDICT_UNSPECIFIED" => Some(Self::Unspecified),
+            "VERDICT_ACCEPT" => Some(Self::Accept),
+            "VERDICT_RELEASE" => Some(Self::Release),
+            "VERDICT_REJECT" => Some(Self::Reject),
+            "VERDICT_RENEW" => Some(Self::Renew),
+            "VERDICT_RETURN" => Some(Self::Return),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum AcknowledgementOutcome {
+    Unspecified = 0,
+    Applied = 1,
+    /// Nothing was changed: the lock has ended, and a job will be delivered again, or has been.
+    NotLocked = 2,
+    /// Nothing was changed: the jobs are finished or dead letters, by an earlier attempt of this
+    /// request or after the end of the lock. They are never delivered again.
+    Finished = 3,
+}
+impl AcknowledgementOutcome {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "ACKNOWLEDGEMENT_OUTCOME_UNSPECIFIED",
+            Self::Applied => "ACKNOWLEDGEMENT_OUTCOME_APPLIED",
+            Self::NotLocked => "ACKNOWLEDGEMENT_OUTCOME_NOT_LOCKED",
+            Self::Finished => "ACKNOWLEDGEMENT_OUTCOME_FINISHED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ACKNOWLEDGEMENT_OUTCOME_UNSPECIFIED" => Some(Self::Unspecified),
+            "ACKNOWLEDGEMENT_OUTCOME_APPLIED" => Some(Self::Applied),
+            "ACKNOWLEDGEMENT_OUTCOME_NOT_LOCKED" => Some(Self::NotLocked),
+            "ACKNOWLEDGEMENT_OUTCOME_FINISHED" => Some(Self::Finished),
+            _ => None,
+        }
+    }
+}
+/// The client of `Queues`.
+pub mod queues_client {
+    use crate::grpc;
+    /// Work queues. A queue hands each record of its log to one of any number of workers, as a
+    /// job, until a worker finishes it. Calls are for the log's leader. Queues need level 2.
+    #[derive(Clone, Debug)]
+    pub struct QueuesClient(grpc::Client);
+    impl QueuesClient {
+        /// Creates a client that sends its calls over `transport`.
+        pub fn new(transport: impl grpc::Transport) -> Self {
+            Self(transport.into_client())
+        }
+        /// Limits the size of a received message, in bytes. Default: 4 MiB.
+        #[must_use]
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self(self.0.max_decoding_message_size(limit))
+        }
+        /// Creates a queue, and its dead-letter log if that does not exist. Succeeds if the queue
+        /// exists with the settings that the request names. May be repeated.
+        pub fn create_queue(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateQueueRequest>,
+        ) -> grpc::Answer<'_, super::QueueChanged> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::CreateQueueRequest>,
+            ) -> grpc::Answer<'_, super::QueueChanged> {
+                client.unary("/quipu.v1.Queues/CreateQueue", request)
+            }
+            call(&mut self.0, request.into_request())
+        }
+        /// Changes the settings that the request names. May be repeated.
+        pub fn alter_queue(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AlterQueueRequest>,
+        ) -> grpc::Answer<'_, super::QueueChanged> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::AlterQueueRequest>,
+            ) -> grpc::Answer<'_, super::QueueChanged> {
+                client.unary("/quipu.v1.Queues/AlterQueue", request)
+            }
+            call(&mut self.0, request.into_request())
+        }
+        /// Makes a queue begin again at an offset. Earlier records count as finished, and later
+        /// ones as new, also those that were accepted. A repeat with the same request id changes
+        /// nothing.
+        pub fn seek_queue(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SeekQueueRequest>,
+        ) -> grpc::Answer<'_, super::QueueChanged> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::SeekQueueRequest>,
+            ) -> grpc::Answer<'_, super::QueueChanged> {
+                client.unary("/quipu.v1.Queues/SeekQueue", request)
+            }
+            call(&mut self.0, request.into_request())
+        }
+        /// Deletes a queue. The log keeps its records. May be repeated.
+        pub fn delete_queue(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DeleteQueueRequest>,
+        ) -> grpc::Answer<'_, super::QueueChanged> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::DeleteQueueRequest>,
+            ) -> grpc::Answer<'_, super::QueueChanged> {
+                client.unary("/quipu.v1.Queues/DeleteQueue", request)
+            }
+            call(&mut self.0, request.into_request())
+        }
+        /// Describes the queues of a log, in their state when the request was sent or later.
+        pub fn list_queues(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListQueuesRequest>,
+        ) -> grpc::Answer<'_, super::ListQueuesResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::ListQueuesRequest>,
+            ) -> grpc::Answer<'_, super::ListQueuesResponse> {
+                client.unary("/quipu.v1.Queues/ListQueues", request)
+            }
+            call(&mut self.0, request.into_request())
+        }
+        /// Locks jobs for a worker, and returns them. Waits if there are none.
+        pub fn receive(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReceiveRequest>,
+        ) -> grpc::Answer<'_, super::Jobs> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::ReceiveRequest>,
+            ) -> grpc::Answer<'_, super::Jobs> {
+                client.unary("/quipu.v1.Queues/Receive", request)
+            }
+            call(&mut self.0, request.into_request())
+        }
+        /// Accepts, releases, rejects or renews jobs. A majority has stored that before the
+        /// response is sent. Can lock further jobs in the same step, and never waits for them.
+        pub fn acknowledge(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AcknowledgeRequest>,
+        ) -> grpc::Answer<'_, super::AcknowledgeResponse> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::AcknowledgeRequest>,
+            ) -> grpc::Answer<'_, super::AcknowledgeResponse> {
+                client.unary("/quipu.v1.Queues/Acknowledge", request)
+            }
+            call(&mut self.0, request.into_request())
+        }
+    }
+}
+/// The server of `Queues`.
+pub mod queues_server {
+    use crate::grpc;
+    /// Work queues. A queue hands each record of its log to one of any number of workers, as a
+    /// job, until a worker finishes it. Calls are for the log's leader. Queues need level 2.
+    pub trait Queues: Send + Sync + 'static {
+        /// Creates a queue, and its dead-letter log if that does not exist. Succeeds if the queue
+        /// exists with the settings that the request names. May be repeated.
+        fn create_queue(
+            &self,
+            request: tonic::Request<super::CreateQueueRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::QueueChanged>, tonic::Status>,
+        > + Send;
+        /// Changes the settings that the request names. May be repeated.
+        fn alter_queue(
+            &self,
+            request: tonic::Request<super::AlterQueueRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::QueueChanged>, tonic::Status>,
+        > + Send;
+        /// Makes a queue begin again at an offset. Earlier records count as finished, and later
+        /// ones as new, also those that were accepted. A repeat with the same request id changes
+        /// nothing.
+        fn seek_queue(
+            &self,
+            request: tonic::Request<super::SeekQueueRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::QueueChanged>, tonic::Status>,
+        > + Send;
+        /// Deletes a queue. The log keeps its records. May be repeated.
+        fn delete_queue(
+            &self,
+            request: tonic::Request<super::DeleteQueueRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::QueueChanged>, tonic::Status>,
+        > + Send;
+        /// Describes the queues of a log, in their state when the request was sent or later.
+        fn list_queues(
+            &self,
+            request: tonic::Request<super::ListQueuesRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ListQueuesResponse>, tonic::Status>,
+        > + Send;
+        /// Locks jobs for a worker, and returns them. Waits if there are none.
+        fn receive(
+            &self,
+            request: tonic::Request<super::ReceiveRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::Jobs>, tonic::Status>,
+        > + Send;
+        /// Accepts, releases, rejects or renews jobs. A majority has stored that before the
+        /// response is sent. Can lock further jobs in the same step, and never waits for them.
+        fn acknowledge(
+            &self,
+            request: tonic::Request<super::AcknowledgeRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::AcknowledgeResponse>, tonic::Status>,
+        > + Send;
+    }
+    /// Passes calls to an implementation of [`Queues`].
+    #[derive(Debug)]
+    pub struct QueuesServer<T> {
+        service: std::sync::Arc<T>,
+        max_message_bytes: Option<usize>,
+    }
+    impl<T> QueuesServer<T> {
+        /// Creates a server of `service`.
+        pub fn new(service: T) -> Self {
+            Self {
+                service: service.into(),
+                max_message_bytes: None,
+            }
+        }
+        /// Limits the size of a received message, in bytes. Default: 4 MiB.
+        #[must_use]
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self {
+                max_message_bytes: Some(limit),
+                ..self
+            }
+        }
+    }
+    impl<T> Clone for QueuesServer<T> {
+        fn clone(&self) -> Self {
+            Self {
+                service: self.service.clone(),
+                ..*self
+            }
+        }
+    }
+    impl<T> tonic::server::NamedService for QueuesServer<T> {
+        const NAME: &'static str = "quipu.v1.Queues";
+    }
+    impl<T: Queues> grpc::Service<grpc::http::Request<tonic::body::Body>>
+    for QueuesServer<T> {
+        type Response = grpc::http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = grpc::HttpAnswer;
+        fn poll_ready(
+            &mut self,
+            _: &mut std::task::Context<'_>,
+        ) -> std::task::Poll<Result<(), Self::Error>> {
+            std::task::Poll::Ready(Ok(()))
+        }
+        fn call(
+            &mut self,
+            request: grpc::http::Request<tonic::body::Body>,
+        ) -> Self::Future {
+            let service = self.service.clone();
+            let exchange = grpc::Exchange {
+                request,
+                max_message_bytes: self.max_message_bytes,
+            };
+            match exchange.request.uri().path() {
+                "/quipu.v1.Queues/CreateQueue" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.create_queue(request)),
+                        )
+                }
+                "/quipu.v1.Queues/AlterQueue" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.alter_queue(request)),
+                        )
+                }
+                "/quipu.v1.Queues/SeekQueue" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.seek_queue(request)),
+                        )
+                }
+                "/quipu.v1.Queues/DeleteQueue" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.delete_queue(request)),
+                        )
+                }
+                "/quipu.v1.Queues/ListQueues" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.list_queues(request)),
+                        )
+                }
+                "/quipu.v1.Queues/Receive" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.receive(request)),
+                        )
+                }
+                "/quipu.v1.Queues/Acknowledge" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.acknowledge(request)),
+                        )
+                }
+                _ => exchange.unimplemented(),
+            }
+        }
+    }
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct InspectLogsRequest {
     /// See ListLogsRequest.
@@ -8532,6 +9212,9 @@ pub struct LogContent {
     /// lowest int64 if the log is empty.
     #[prost(int64, tag = "14")]
     pub newest: i64,
+    /// By name. The logs of a page share a limit of 2000.
+    #[prost(message, repeated, tag = "15")]
+    pub queues: ::prost::alloc::vec::Vec<QueueDescription>,
 }
 /// A cursor with a position in its own log.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -9299,682 +9982,6 @@ pub mod transactions_server {
                             |service, request| Box::pin(
                                 service.abort_transaction(request),
                             ),
-                        )
-                }
-                _ => exchange.unimplemented(),
-            }
-        }
-    }
-}
-/// Settings of a queue. An unset field means the default in CreateQueue, and no change in
-/// AlterQueue. Responses set all fields.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct QueueConfig {
-    /// Time for which a job is locked for its worker, ms: 100 to 43,200,000. Default: 30,000.
-    #[prost(uint64, optional, tag = "1")]
-    pub lock_ms: ::core::option::Option<u64>,
-    /// Number of deliveries after which a job becomes a dead letter: 1 to 10,000. Default: 5.
-    #[prost(uint32, optional, tag = "2")]
-    pub max_attempts: ::core::option::Option<u32>,
-    /// Maximum number of jobs that were delivered and are not finished: 1 to 25,000. Further
-    /// records wait. Default: 10,000.
-    #[prost(uint32, optional, tag = "3")]
-    pub max_unfinished: ::core::option::Option<u32>,
-    /// Log that gets the dead letters. Empty discards them. Default: the name of the queue's
-    /// log, followed by ".dead". Needs the permission `append` on that log.
-    #[prost(string, optional, tag = "4")]
-    pub dead_letter_log: ::core::option::Option<::prost::alloc::string::String>,
-    /// Keeps unfinished records from retention and from key compaction, like the hold of a
-    /// cursor. Default: true.
-    #[prost(bool, optional, tag = "5")]
-    pub hold: ::core::option::Option<bool>,
-    /// Deletes the records that all queues of the log have finished. Default: false. Needs the
-    /// permission `delete` on the log.
-    #[prost(bool, optional, tag = "6")]
-    pub trim: ::core::option::Option<bool>,
-}
-/// Offset at which a queue begins.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct QueueStart {
-    /// Unset for the log's start.
-    #[prost(oneof = "queue_start::At", tags = "1, 2")]
-    pub at: ::core::option::Option<queue_start::At>,
-}
-/// Nested message and enum types in `QueueStart`.
-pub mod queue_start {
-    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-    pub struct End {}
-    /// Unset for the log's start.
-    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
-    pub enum At {
-        /// From the log's start to its end.
-        #[prost(uint64, tag = "1")]
-        Offset(u64),
-        /// The log's last stable offset.
-        #[prost(message, tag = "2")]
-        End(End),
-    }
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct CreateQueueRequest {
-    #[prost(string, tag = "1")]
-    pub log: ::prost::alloc::string::String,
-    /// Name of the queue: 1 to 240 bytes of UTF-8 without control characters.
-    #[prost(string, tag = "2")]
-    pub queue: ::prost::alloc::string::String,
-    #[prost(message, optional, tag = "3")]
-    pub config: ::core::option::Option<QueueConfig>,
-    /// Ignored if the queue exists.
-    #[prost(message, optional, tag = "4")]
-    pub start: ::core::option::Option<QueueStart>,
-    /// See AppendRequest.
-    #[prost(uint64, tag = "5")]
-    pub log_id: u64,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct AlterQueueRequest {
-    #[prost(string, tag = "1")]
-    pub log: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub queue: ::prost::alloc::string::String,
-    #[prost(message, optional, tag = "3")]
-    pub change: ::core::option::Option<QueueConfig>,
-    /// See AppendRequest.
-    #[prost(uint64, tag = "4")]
-    pub log_id: u64,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct SeekQueueRequest {
-    #[prost(string, tag = "1")]
-    pub log: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub queue: ::prost::alloc::string::String,
-    #[prost(message, optional, tag = "3")]
-    pub start: ::core::option::Option<QueueStart>,
-    /// Random number of the request. It identifies repeated and late requests among the
-    /// queue's last 8 seeks. 0 for none.
-    #[prost(uint64, tag = "4")]
-    pub request_id: u64,
-    /// See AppendRequest.
-    #[prost(uint64, tag = "5")]
-    pub log_id: u64,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct DeleteQueueRequest {
-    #[prost(string, tag = "1")]
-    pub log: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub queue: ::prost::alloc::string::String,
-    /// See AppendRequest.
-    #[prost(uint64, tag = "3")]
-    pub log_id: u64,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct QueueChanged {
-    /// False if everything was as requested before.
-    #[prost(bool, tag = "1")]
-    pub changed: bool,
-    /// The log's id.
-    #[prost(uint64, tag = "2")]
-    pub log_id: u64,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListQueuesRequest {
-    #[prost(string, tag = "1")]
-    pub log: ::prost::alloc::string::String,
-    /// See AppendRequest.
-    #[prost(uint64, tag = "2")]
-    pub log_id: u64,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ListQueuesResponse {
-    /// Sorted by name.
-    #[prost(message, repeated, tag = "1")]
-    pub queues: ::prost::alloc::vec::Vec<QueueDescription>,
-    /// The log's id.
-    #[prost(uint64, tag = "2")]
-    pub log_id: u64,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct QueueDescription {
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-    #[prost(message, optional, tag = "2")]
-    pub config: ::core::option::Option<QueueConfig>,
-    /// User that has created it; empty without access control.
-    #[prost(string, tag = "3")]
-    pub owner: ::prost::alloc::string::String,
-    /// All records before this offset are finished.
-    #[prost(uint64, tag = "4")]
-    pub position: u64,
-    /// Number of jobs that wait for a worker. Offsets without a record count too, until the
-    /// queue reaches them: markers of transactions, aborted records, and compacted ones.
-    #[prost(uint64, tag = "5")]
-    pub waiting: u64,
-    /// Number of jobs that were released with a delay, which has not passed yet.
-    #[prost(uint64, tag = "6")]
-    pub delayed: u64,
-    /// Number of jobs that are locked.
-    #[prost(uint64, tag = "7")]
-    pub locked: u64,
-    /// Number of dead letters that are not in the dead-letter log yet.
-    #[prost(uint64, tag = "8")]
-    pub unstored_dead_letters: u64,
-    /// Reason why the last attempt to store them has failed; empty if it has not.
-    #[prost(string, tag = "9")]
-    pub dead_letter_problem: ::prost::alloc::string::String,
-    /// Number of workers that have a lock.
-    #[prost(uint64, tag = "10")]
-    pub workers: u64,
-    /// Time since the oldest unfinished record was appended, ms. Unset if there is none, or
-    /// if the time cannot be read now.
-    #[prost(uint64, optional, tag = "11")]
-    pub oldest_age_ms: ::core::option::Option<u64>,
-    /// True if the queue holds its unfinished records now.
-    #[prost(bool, tag = "12")]
-    pub is_holding: bool,
-    /// True if new records wait only because too many jobs are unfinished.
-    #[prost(bool, tag = "13")]
-    pub is_full: bool,
-    #[prost(message, optional, tag = "14")]
-    pub totals: ::core::option::Option<QueueTotals>,
-}
-/// Numbers of jobs since the creation of a queue.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct QueueTotals {
-    #[prost(uint64, tag = "1")]
-    pub accepted: u64,
-    /// Deliveries other than the first one of a job.
-    #[prost(uint64, tag = "2")]
-    pub redelivered: u64,
-    /// Jobs that were rejected, or have used up their attempts.
-    #[prost(uint64, tag = "3")]
-    pub dead_letters: u64,
-    /// Those of the dead letters that were discarded, because the queue had no log for them.
-    #[prost(uint64, tag = "4")]
-    pub discarded: u64,
-    /// Offsets that were trimmed from the log before the queue had finished them.
-    #[prost(uint64, tag = "5")]
-    pub trimmed: u64,
-}
-/// A request for jobs.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct JobRequest {
-    /// Number that the worker gives to the new locks. While some of them last, a request with
-    /// the same number returns their jobs again, and locks no others. So a lost response
-    /// costs no attempt. 0 for none.
-    #[prost(uint64, tag = "1")]
-    pub lock: u64,
-    /// Maximum number of jobs: 1 to 1,000.
-    #[prost(uint32, tag = "2")]
-    pub max_jobs: u32,
-    /// Maximum size of the jobs in bytes, unless the first one is larger. 0 for the node's
-    /// limit.
-    #[prost(uint32, tag = "3")]
-    pub max_bytes: u32,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ReceiveRequest {
-    #[prost(string, tag = "1")]
-    pub log: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub queue: ::prost::alloc::string::String,
-    /// Random number that the worker has chosen for itself. Not 0.
-    #[prost(fixed64, tag = "3")]
-    pub worker: u64,
-    #[prost(message, optional, tag = "4")]
-    pub jobs: ::core::option::Option<JobRequest>,
-    /// Longest wait for a job, up to 60,000 ms. The wait does not keep the log awake.
-    #[prost(uint32, tag = "5")]
-    pub wait_ms: u32,
-    /// See AppendRequest.
-    #[prost(uint64, tag = "6")]
-    pub log_id: u64,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Jobs {
-    /// By offset. May be empty, also before the end of the wait.
-    #[prost(message, repeated, tag = "1")]
-    pub jobs: ::prost::alloc::vec::Vec<Job>,
-    /// The queue's settings of these names. 0 without jobs.
-    #[prost(uint64, tag = "2")]
-    pub lock_ms: u64,
-    #[prost(uint32, tag = "3")]
-    pub max_attempts: u32,
-    /// The log's id.
-    #[prost(uint64, tag = "4")]
-    pub log_id: u64,
-}
-/// A record that is locked for a worker.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Job {
-    #[prost(uint64, tag = "1")]
-    pub offset: u64,
-    /// Number of this delivery, from 1.
-    #[prost(uint32, tag = "2")]
-    pub attempt: u32,
-    /// The record's timestamp, ms since 1970.
-    #[prost(int64, tag = "3")]
-    pub timestamp: i64,
-    #[prost(bytes = "bytes", optional, tag = "4")]
-    pub key: ::core::option::Option<::prost::bytes::Bytes>,
-    #[prost(bytes = "bytes", optional, tag = "5")]
-    pub value: ::core::option::Option<::prost::bytes::Bytes>,
-    #[prost(message, repeated, tag = "6")]
-    pub headers: ::prost::alloc::vec::Vec<JobHeader>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct JobHeader {
-    #[prost(string, tag = "1")]
-    pub key: ::prost::alloc::string::String,
-    #[prost(bytes = "bytes", optional, tag = "2")]
-    pub value: ::core::option::Option<::prost::bytes::Bytes>,
-}
-/// A worker's answer for the jobs with consecutive offsets. It applies to all of them, or to none.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Acknowledgement {
-    #[prost(uint64, tag = "1")]
-    pub offset: u64,
-    /// Number of further jobs that follow the first one.
-    #[prost(uint32, tag = "2")]
-    pub following: u32,
-    /// The number of their locks, from JobRequest. 0 matches each lock of the worker.
-    #[prost(uint64, tag = "3")]
-    pub lock: u64,
-    #[prost(enumeration = "Verdict", tag = "4")]
-    pub verdict: i32,
-    /// For VERDICT_RELEASE: time before the next delivery, up to 604,800,000 ms (7 days).
-    #[prost(uint64, tag = "5")]
-    pub delay_ms: u64,
-    /// For VERDICT_RELEASE and VERDICT_REJECT: text for the dead letter, up to 200 bytes.
-    #[prost(string, tag = "6")]
-    pub reason: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct AcknowledgeRequest {
-    #[prost(string, tag = "1")]
-    pub log: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub queue: ::prost::alloc::string::String,
-    #[prost(fixed64, tag = "3")]
-    pub worker: u64,
-    /// For up to 1,000 jobs in all. They are applied in order.
-    #[prost(message, repeated, tag = "4")]
-    pub acknowledgements: ::prost::alloc::vec::Vec<Acknowledgement>,
-    /// Afterwards returns all other jobs that are locked for the worker, like VERDICT_RETURN.
-    #[prost(bool, tag = "5")]
-    pub leaves: bool,
-    /// Unset for no further jobs.
-    #[prost(message, optional, tag = "6")]
-    pub jobs: ::core::option::Option<JobRequest>,
-    /// See AppendRequest.
-    #[prost(uint64, tag = "7")]
-    pub log_id: u64,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct AcknowledgeResponse {
-    /// One for each acknowledgement.
-    #[prost(enumeration = "AcknowledgementOutcome", repeated, tag = "1")]
-    pub outcomes: ::prost::alloc::vec::Vec<i32>,
-    /// Always set.
-    #[prost(message, optional, tag = "2")]
-    pub jobs: ::core::option::Option<Jobs>,
-}
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum Verdict {
-    Unspecified = 0,
-    /// The job is finished, and is never delivered again.
-    Accept = 1,
-    /// The attempt has failed. The job is delivered again, or becomes a dead letter if this was
-    /// its last attempt.
-    Release = 2,
-    /// The job becomes a dead letter at once.
-    Reject = 3,
-    /// The time of the lock begins again.
-    Renew = 4,
-    /// The worker has not begun the job. It is delivered again, and this attempt does not count.
-    Return = 5,
-}
-impl Verdict {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Unspecified => "VERDICT_UNSPECIFIED",
-            Self::Accept => "VERDICT_ACCEPT",
-            Self::Release => "VERDICT_RELEASE",
-            Self::Reject => "VERDICT_REJECT",
-            Self::Renew => "VERDICT_RENEW",
-            Self::Return => "VERDICT_RETURN",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "VERDICT_UNSPECIFIED" => Some(Self::Unspecified),
-            "VERDICT_ACCEPT" => Some(Self::Accept),
-            "VERDICT_RELEASE" => Some(Self::Release),
-            "VERDICT_REJECT" => Some(Self::Reject),
-            "VERDICT_RENEW" => Some(Self::Renew),
-            "VERDICT_RETURN" => Some(Self::Return),
-            _ => None,
-        }
-    }
-}
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum AcknowledgementOutcome {
-    Unspecified = 0,
-    Applied = 1,
-    /// Nothing was changed: the lock has ended, and a job will be delivered again, or has been.
-    NotLocked = 2,
-    /// Nothing was changed: the jobs are finished or dead letters, by an earlier attempt of this
-    /// request or after the end of the lock. They are never delivered again.
-    Finished = 3,
-}
-impl AcknowledgementOutcome {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Unspecified => "ACKNOWLEDGEMENT_OUTCOME_UNSPECIFIED",
-            Self::Applied => "ACKNOWLEDGEMENT_OUTCOME_APPLIED",
-            Self::NotLocked => "ACKNOWLEDGEMENT_OUTCOME_NOT_LOCKED",
-            Self::Finished => "ACKNOWLEDGEMENT_OUTCOME_FINISHED",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "ACKNOWLEDGEMENT_OUTCOME_UNSPECIFIED" => Some(Self::Unspecified),
-            "ACKNOWLEDGEMENT_OUTCOME_APPLIED" => Some(Self::Applied),
-            "ACKNOWLEDGEMENT_OUTCOME_NOT_LOCKED" => Some(Self::NotLocked),
-            "ACKNOWLEDGEMENT_OUTCOME_FINISHED" => Some(Self::Finished),
-            _ => None,
-        }
-    }
-}
-/// The client of `Queues`.
-pub mod queues_client {
-    use crate::grpc;
-    /// Work queues. A queue hands each record of its log to one of any number of workers, as a
-    /// job, until a worker finishes it. Calls are for the log's leader. Queues need level 2.
-    #[derive(Clone, Debug)]
-    pub struct QueuesClient(grpc::Client);
-    impl QueuesClient {
-        /// Creates a client that sends its calls over `transport`.
-        pub fn new(transport: impl grpc::Transport) -> Self {
-            Self(transport.into_client())
-        }
-        /// Limits the size of a received message, in bytes. Default: 4 MiB.
-        #[must_use]
-        pub fn max_decoding_message_size(self, limit: usize) -> Self {
-            Self(self.0.max_decoding_message_size(limit))
-        }
-        /// Creates a queue, and its dead-letter log if that does not exist. Succeeds if the queue
-        /// exists with the settings that the request names. May be repeated.
-        pub fn create_queue(
-            &mut self,
-            request: impl tonic::IntoRequest<super::CreateQueueRequest>,
-        ) -> grpc::Answer<'_, super::QueueChanged> {
-            fn call(
-                client: &mut grpc::Client,
-                request: tonic::Request<super::CreateQueueRequest>,
-            ) -> grpc::Answer<'_, super::QueueChanged> {
-                client.unary("/quipu.v1.Queues/CreateQueue", request)
-            }
-            call(&mut self.0, request.into_request())
-        }
-        /// Changes the settings that the request names. May be repeated.
-        pub fn alter_queue(
-            &mut self,
-            request: impl tonic::IntoRequest<super::AlterQueueRequest>,
-        ) -> grpc::Answer<'_, super::QueueChanged> {
-            fn call(
-                client: &mut grpc::Client,
-                request: tonic::Request<super::AlterQueueRequest>,
-            ) -> grpc::Answer<'_, super::QueueChanged> {
-                client.unary("/quipu.v1.Queues/AlterQueue", request)
-            }
-            call(&mut self.0, request.into_request())
-        }
-        /// Makes a queue begin again at an offset. Earlier records count as finished, and later
-        /// ones as new, also those that were accepted. A repeat with the same request id changes
-        /// nothing.
-        pub fn seek_queue(
-            &mut self,
-            request: impl tonic::IntoRequest<super::SeekQueueRequest>,
-        ) -> grpc::Answer<'_, super::QueueChanged> {
-            fn call(
-                client: &mut grpc::Client,
-                request: tonic::Request<super::SeekQueueRequest>,
-            ) -> grpc::Answer<'_, super::QueueChanged> {
-                client.unary("/quipu.v1.Queues/SeekQueue", request)
-            }
-            call(&mut self.0, request.into_request())
-        }
-        /// Deletes a queue. The log keeps its records. May be repeated.
-        pub fn delete_queue(
-            &mut self,
-            request: impl tonic::IntoRequest<super::DeleteQueueRequest>,
-        ) -> grpc::Answer<'_, super::QueueChanged> {
-            fn call(
-                client: &mut grpc::Client,
-                request: tonic::Request<super::DeleteQueueRequest>,
-            ) -> grpc::Answer<'_, super::QueueChanged> {
-                client.unary("/quipu.v1.Queues/DeleteQueue", request)
-            }
-            call(&mut self.0, request.into_request())
-        }
-        /// Describes the queues of a log, in their state when the request was sent or later.
-        pub fn list_queues(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListQueuesRequest>,
-        ) -> grpc::Answer<'_, super::ListQueuesResponse> {
-            fn call(
-                client: &mut grpc::Client,
-                request: tonic::Request<super::ListQueuesRequest>,
-            ) -> grpc::Answer<'_, super::ListQueuesResponse> {
-                client.unary("/quipu.v1.Queues/ListQueues", request)
-            }
-            call(&mut self.0, request.into_request())
-        }
-        /// Locks jobs for a worker, and returns them. Waits if there are none.
-        pub fn receive(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ReceiveRequest>,
-        ) -> grpc::Answer<'_, super::Jobs> {
-            fn call(
-                client: &mut grpc::Client,
-                request: tonic::Request<super::ReceiveRequest>,
-            ) -> grpc::Answer<'_, super::Jobs> {
-                client.unary("/quipu.v1.Queues/Receive", request)
-            }
-            call(&mut self.0, request.into_request())
-        }
-        /// Accepts, releases, rejects or renews jobs. A majority has stored that before the
-        /// response is sent. Can lock further jobs in the same step, and never waits for them.
-        pub fn acknowledge(
-            &mut self,
-            request: impl tonic::IntoRequest<super::AcknowledgeRequest>,
-        ) -> grpc::Answer<'_, super::AcknowledgeResponse> {
-            fn call(
-                client: &mut grpc::Client,
-                request: tonic::Request<super::AcknowledgeRequest>,
-            ) -> grpc::Answer<'_, super::AcknowledgeResponse> {
-                client.unary("/quipu.v1.Queues/Acknowledge", request)
-            }
-            call(&mut self.0, request.into_request())
-        }
-    }
-}
-/// The server of `Queues`.
-pub mod queues_server {
-    use crate::grpc;
-    /// Work queues. A queue hands each record of its log to one of any number of workers, as a
-    /// job, until a worker finishes it. Calls are for the log's leader. Queues need level 2.
-    pub trait Queues: Send + Sync + 'static {
-        /// Creates a queue, and its dead-letter log if that does not exist. Succeeds if the queue
-        /// exists with the settings that the request names. May be repeated.
-        fn create_queue(
-            &self,
-            request: tonic::Request<super::CreateQueueRequest>,
-        ) -> impl Future<
-            Output = Result<tonic::Response<super::QueueChanged>, tonic::Status>,
-        > + Send;
-        /// Changes the settings that the request names. May be repeated.
-        fn alter_queue(
-            &self,
-            request: tonic::Request<super::AlterQueueRequest>,
-        ) -> impl Future<
-            Output = Result<tonic::Response<super::QueueChanged>, tonic::Status>,
-        > + Send;
-        /// Makes a queue begin again at an offset. Earlier records count as finished, and later
-        /// ones as new, also those that were accepted. A repeat with the same request id changes
-        /// nothing.
-        fn seek_queue(
-            &self,
-            request: tonic::Request<super::SeekQueueRequest>,
-        ) -> impl Future<
-            Output = Result<tonic::Response<super::QueueChanged>, tonic::Status>,
-        > + Send;
-        /// Deletes a queue. The log keeps its records. May be repeated.
-        fn delete_queue(
-            &self,
-            request: tonic::Request<super::DeleteQueueRequest>,
-        ) -> impl Future<
-            Output = Result<tonic::Response<super::QueueChanged>, tonic::Status>,
-        > + Send;
-        /// Describes the queues of a log, in their state when the request was sent or later.
-        fn list_queues(
-            &self,
-            request: tonic::Request<super::ListQueuesRequest>,
-        ) -> impl Future<
-            Output = Result<tonic::Response<super::ListQueuesResponse>, tonic::Status>,
-        > + Send;
-        /// Locks jobs for a worker, and returns them. Waits if there are none.
-        fn receive(
-            &self,
-            request: tonic::Request<super::ReceiveRequest>,
-        ) -> impl Future<
-            Output = Result<tonic::Response<super::Jobs>, tonic::Status>,
-        > + Send;
-        /// Accepts, releases, rejects or renews jobs. A majority has stored that before the
-        /// response is sent. Can lock further jobs in the same step, and never waits for them.
-        fn acknowledge(
-            &self,
-            request: tonic::Request<super::AcknowledgeRequest>,
-        ) -> impl Future<
-            Output = Result<tonic::Response<super::AcknowledgeResponse>, tonic::Status>,
-        > + Send;
-    }
-    /// Passes calls to an implementation of [`Queues`].
-    #[derive(Debug)]
-    pub struct QueuesServer<T> {
-        service: std::sync::Arc<T>,
-        max_message_bytes: Option<usize>,
-    }
-    impl<T> QueuesServer<T> {
-        /// Creates a server of `service`.
-        pub fn new(service: T) -> Self {
-            Self {
-                service: service.into(),
-                max_message_bytes: None,
-            }
-        }
-        /// Limits the size of a received message, in bytes. Default: 4 MiB.
-        #[must_use]
-        pub fn max_decoding_message_size(self, limit: usize) -> Self {
-            Self {
-                max_message_bytes: Some(limit),
-                ..self
-            }
-        }
-    }
-    impl<T> Clone for QueuesServer<T> {
-        fn clone(&self) -> Self {
-            Self {
-                service: self.service.clone(),
-                ..*self
-            }
-        }
-    }
-    impl<T> tonic::server::NamedService for QueuesServer<T> {
-        const NAME: &'static str = "quipu.v1.Queues";
-    }
-    impl<T: Queues> grpc::Service<grpc::http::Request<tonic::body::Body>>
-    for QueuesServer<T> {
-        type Response = grpc::http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = grpc::HttpAnswer;
-        fn poll_ready(
-            &mut self,
-            _: &mut std::task::Context<'_>,
-        ) -> std::task::Poll<Result<(), Self::Error>> {
-            std::task::Poll::Ready(Ok(()))
-        }
-        fn call(
-            &mut self,
-            request: grpc::http::Request<tonic::body::Body>,
-        ) -> Self::Future {
-            let service = self.service.clone();
-            let exchange = grpc::Exchange {
-                request,
-                max_message_bytes: self.max_message_bytes,
-            };
-            match exchange.request.uri().path() {
-                "/quipu.v1.Queues/CreateQueue" => {
-                    exchange
-                        .unary(
-                            service,
-                            |service, request| Box::pin(service.create_queue(request)),
-                        )
-                }
-                "/quipu.v1.Queues/AlterQueue" => {
-                    exchange
-                        .unary(
-                            service,
-                            |service, request| Box::pin(service.alter_queue(request)),
-                        )
-                }
-                "/quipu.v1.Queues/SeekQueue" => {
-                    exchange
-                        .unary(
-                            service,
-                            |service, request| Box::pin(service.seek_queue(request)),
-                        )
-                }
-                "/quipu.v1.Queues/DeleteQueue" => {
-                    exchange
-                        .unary(
-                            service,
-                            |service, request| Box::pin(service.delete_queue(request)),
-                        )
-                }
-                "/quipu.v1.Queues/ListQueues" => {
-                    exchange
-                        .unary(
-                            service,
-                            |service, request| Box::pin(service.list_queues(request)),
-                        )
-                }
-                "/quipu.v1.Queues/Receive" => {
-                    exchange
-                        .unary(
-                            service,
-                            |service, request| Box::pin(service.receive(request)),
-                        )
-                }
-                "/quipu.v1.Queues/Acknowledge" => {
-                    exchange
-                        .unary(
-                            service,
-                            |service, request| Box::pin(service.acknowledge(request)),
                         )
                 }
                 _ => exchange.unimplemented(),

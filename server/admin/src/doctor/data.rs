@@ -172,7 +172,9 @@ fn holds(survey: &Survey) -> Vec<Finding> {
             let has_doubled_log = log.config.retention_bytes.is_some_and(|kept| cursor.held_bytes / 2 > kept);
             let max_idle = if has_doubled_log { MAX_COSTLY_HOLD } else { HOUR };
             let idle = survey.since(cursor.committed_at);
-            if cursor.held_bytes == 0 || idle <= max_idle {
+            // The hold of a queue keeps unfinished jobs, so that its release is no remedy. Queues have their own checks.
+            let is_of_queue = content.queues.iter().any(|queue| queue.name.cursor().as_str() == cursor.name);
+            if cursor.held_bytes == 0 || idle <= max_idle || is_of_queue {
                 continue;
             }
             let title =

@@ -10,6 +10,7 @@ mod finding;
 mod listeners;
 mod members;
 mod nodes;
+mod queues;
 mod site;
 mod survey;
 #[cfg(test)]
@@ -29,6 +30,7 @@ pub fn findings(survey: &Survey, site: &Site) -> Vec<Finding> {
     findings.extend(members::check(survey));
     findings.extend(listeners::check(survey, site));
     findings.extend(data::check(survey));
+    findings.extend(queues::check(survey));
     findings.extend(upgrade::forgotten_finalization(survey));
     findings.extend(upgrade::unstored_levels(survey));
     // A missing majority comes first among the problems, because it stops appends.

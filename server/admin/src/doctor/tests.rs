@@ -5,7 +5,7 @@ use std::time::Duration;
 use quipu_sdk::{
     ActivitySample, BackupReport, ClusterId, ClusterStatus, ConsumerGroupSummary, DiskAccount, InspectedCursor,
     InspectedNode, KafkaListener, LogConfig, LogContent, LogId, LogSummary, NodeId, NodeSecurity, NodeState,
-    NodeStatus, Permission, Timestamp, UserDescription,
+    NodeStatus, Permission, QueueDescription, Timestamp, UserDescription,
 };
 
 use super::*;
@@ -228,6 +228,30 @@ fn each_weakness_of_a_listener_is_named_once() {
     check(with_listeners(|listener, _| listener.protocol = "SASL_PLAINTEXT".to_owned()), "without TLS $ restart n1");
     check(with_listeners(|listener, _| listener.allows_tls12 = true), "accepts TLS 1.2 $ restart n1");
     check(with_listeners(|listener, _| listener.anonymous_user = "guest".to_owned()), "$ quipu access list guest");
+}
+
+#[test]
+fn troubles_of_queues_are_found() {
+    let with = |change: fn(&mut QueueDescription)| {
+        move |survey: &mut Survey| {
+            let mut queue =
+                changed!(QueueDescription::default(), waiting = 7, oldest_age = Some(Duration::from_secs(60)));
+            change(&mut queue);
+            let hold = changed!(InspectedCursor::default(), name = queue.name.cursor().to_string(), held_bytes = 9);
+            log(survey).1.cursors.push(hold);
+            log(survey).1.queues.push(queue);
+        }
+    };
+    check(with(|_| {}), "");
+    check(with(|queue| queue.oldest_age = Some(Duration::from_secs(7_200))), "2 hours old $ quipu queue describe t/0");
+    check(with(|queue| queue.dead_letter_age = Some(Duration::from_secs(90_000))), "");
+    check(with(|queue| queue.dead_letter_age = Some(Duration::ZERO)), "$ quipu queue dead-letters t/0");
+    check(with(|queue| queue.dead_letter_problem = Some("no log".to_owned())), "$ quipu queue describe t/0");
+    let unheld = |queue: &mut QueueDescription| {
+        queue.name = "a b".parse().expect("a name");
+        queue.hold = true;
+    };
+    check(with(unheld), "$ quipu queue alter t/0 --name='a b' --hold on");
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! `quipu queue`: work queues.
 
+mod dead_letters;
 mod program;
 mod show;
 mod target;
@@ -29,6 +30,7 @@ pub(crate) enum QueueCommand {
     Work(work::WorkArguments),
     Describe(show::DescribeArguments),
     List(show::ListArguments),
+    DeadLetters(dead_letters::DeadLettersArguments),
     Retry(RetryArguments),
     Alter(AlterArguments),
     Seek(SeekArguments),
@@ -108,7 +110,7 @@ enum Switch {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  quipu read jobs.dead --json        shows the dead letters, with their reasons
+  quipu queue dead-letters jobs
   quipu queue retry jobs --count 1")]
 pub(crate) struct RetryArguments {
     #[command(flatten)]
@@ -154,6 +156,7 @@ impl QueueCommand {
             Self::Work(arguments) => Box::pin(work::run(&arguments, client, environment)).await,
             Self::Describe(arguments) => show::describe(&arguments, client).await,
             Self::List(arguments) => show::list(&arguments, client).await,
+            Self::DeadLetters(arguments) => dead_letters::list(&arguments, client).await,
             Self::Retry(arguments) => retry(&arguments, client).await,
             Self::Alter(arguments) => alter(&arguments, client).await,
             Self::Seek(arguments) => seek(&arguments, client).await,

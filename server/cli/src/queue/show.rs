@@ -169,6 +169,7 @@ fn to_json(log: &LogName, queue: &QueueDescription) -> Value {
         "accepted": queue.totals.accepted,
         "redelivered": queue.totals.redelivered,
         "dead_letters": queue.totals.dead_letters,
+        "dead_letter_age_ms": queue.dead_letter_age.map(|age| age.as_millis()),
         "discarded": queue.totals.discarded,
         "trimmed": queue.totals.trimmed,
         "unstored_dead_letters": queue.unstored_dead_letters,

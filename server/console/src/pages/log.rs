@@ -4,14 +4,14 @@ use std::ops::Range;
 
 use maud::{Html, html};
 use quipu_output::grouped;
-use quipu_sdk::{ByteCount, LogContent, LogDescription, LogRef, LogSummary, ReplicaRole};
+use quipu_sdk::{ByteCount, LogContent, LogDescription, LogRef, LogSummary, QueueDescription, ReplicaRole, TimeSpan};
 
 use super::groups::{CURSOR_PREFIX, Consumers, lag};
 use super::logs::retention;
 use super::settings;
 use crate::html::chart::bar;
 use crate::html::layout::{Answer, Page};
-use crate::html::{button, number, rate, state, table, time, url};
+use crate::html::{button, log_link, number, rate, state, table, time, url};
 use crate::visit::Visit;
 
 /// Maximum number of rows for each kind of position: groups, cursors and checkpoints.
@@ -42,6 +42,7 @@ pub(super) async fn log(visit: &Visit<'_>) -> Answer {
     ];
     Page::new(format!("Log {}", log.name)).tools(tools).live(visit.interval()).body(html! {
         .cards { @for (name, value) in facts { .card.fact { span.muted { (name) } strong { (value) } } } }
+        @if !content.queues.is_empty() { (queues(&content.queues)) }
         h2 { "From start to end" }
         (table(&["Kind", "Name", "Place", " Offset", ""], "", marks(&log, &content, described.as_ref(), &consumers)))
         @if described.is_none() { p.notice.warning { "Its replicas are unknown now. This is the copy of node " (content.node) "." } }
@@ -51,7 +52,38 @@ pub(super) async fn log(visit: &Visit<'_>) -> Answer {
     })
 }
 
-/// Renders one row for each replica, group, hold, cursor and checkpoint, with its position on a bar of the log.
+/// Renders a table of the log's work queues, and a notice for each one that cannot store its dead letters.
+fn queues(queues: &[QueueDescription]) -> Html {
+    let headings = [
+        "Queue",
+        " Waiting",
+        " Delayed",
+        " Locked",
+        " Workers",
+        " Oldest job",
+        " Accepted",
+        " Dead letters",
+        "Dead-letter log",
+    ];
+    let rows = html! { @for queue in queues { tr {
+        td.wrap { (queue.name) @if queue.is_full { " " (state("full", false)) } }
+        (number(queue.waiting)) (number(queue.delayed)) (number(queue.locked)) (number(queue.workers))
+        td.number { @if let Some(age) = queue.oldest_age { (TimeSpan(age)) } }
+        (number(queue.totals.accepted)) (number(queue.totals.dead_letters))
+        td.wrap { @if let Some(log) = &queue.dead_letter_log { (log_link(log.as_str())) } @else { span.muted { "none" } } }
+    } } };
+    html! {
+        h2 { "Work queues" }
+        (table(&headings, "", rows))
+        @for queue in queues {
+            @if let Some(problem) = &queue.dead_letter_problem {
+                p.notice.warning { "The queue " (queue.name) " cannot store its dead letters: " (problem) }
+            }
+        }
+    }
+}
+
+/// Renders one row for each replica, group, queue, hold, cursor and checkpoint, with its position on a bar of the log.
 fn marks(log: &LogSummary, content: &LogContent, described: Option<&LogDescription>, consumers: &Consumers) -> Html {
     let range = content.start.get()..content.end.get();
     let row = |kind: &str, name: Html, offset: Option<u64>, filled: Range<u64>, note: Html| {
@@ -76,7 +108,11 @@ fn marks(log: &LogSummary, content: &LogContent, described: Option<&LogDescripti
         }
         @for cursor in content.cursors.iter().take(MAX_MARKS) {
             @let position = cursor.position.get();
-            @if let Some(held_until) = cursor.held_until {
+            @if let Some(queue) = content.queues.iter().find(|queue| queue.name.cursor().as_str() == cursor.name) {
+                (row("queue", html! { (queue.name) }, Some(position), 0..position, html! {
+                    @if cursor.held_until.is_some() { "holds " (ByteCount(cursor.held_bytes)) }
+                }))
+            } @else if let Some(held_until) = cursor.held_until {
                 (row("hold", html! { (cursor.name) }, Some(position), position..range.end, html! {
                     (ByteCount(cursor.held_bytes)) " until " (time(held_until.get())) " "
                     a href=(url("/change/release", &[("log", log.name.as_str()), ("cursor", &cursor.name)])) { "Release" }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quipu_protocol::{LogId, Offset, OffsetRange};
+use quipu_protocol::{CursorName, LogId, Offset, OffsetRange, v1};
 
 use super::Reports;
 
@@ -17,6 +17,8 @@ pub struct CursorLag {
     pub records: u64,
     /// Size of the batches that the cursor's hold retains, in bytes; `None` without an active hold.
     pub held_bytes: Option<u64>,
+    /// The queue whose position the cursor is.
+    pub queue: Option<v1::QueueDescription>,
 }
 
 impl Reports {
@@ -38,7 +40,12 @@ impl Reports {
             });
             // If the rows are unreadable, no holds are reported until the rows are restored.
             let holds = log.view.hold_usages().unwrap_or_default();
+            let queues = log.view.local_queues();
             for (cursor, target_log, position) in cursors {
+                // The position of such a cursor is a number of dead letters, and no offset.
+                if cursor.starts_with(CursorName::DEAD_LETTERS) {
+                    continue;
+                }
                 if lags.len() >= max_cursors {
                     let is_countable = target_log.is_none_or(|target| self.table.lock().get(target).is_some());
                     left_out += usize::from(is_countable);
@@ -52,7 +59,9 @@ impl Reports {
                 let records = range.map(|range| unread_records(position, range));
                 let held_bytes = holds.iter().find(|usage| usage.hold.cursor == cursor).map(|usage| usage.bytes);
                 if let Some(records) = records {
-                    lags.push(CursorLag { log: log.name.clone(), cursor, records, held_bytes });
+                    let queue_name = cursor.strip_prefix(CursorName::QUEUES);
+                    let queue = queues.iter().find(|queue| Some(queue.name.as_str()) == queue_name).cloned();
+                    lags.push(CursorLag { log: log.name.clone(), cursor, records, held_bytes, queue });
                 }
             }
         }

@@ -15,6 +15,8 @@ use super::{Reports, index};
 
 /// Maximum number of cursors on one page, and of checkpoints. A page of this size fits into one message between nodes.
 const MAX_MARKS: usize = 8_000;
+/// Number of cursors that take as much room as the description of one queue.
+const MARKS_PER_QUEUE: usize = 4;
 /// Time in which a node has to answer. A page leaves out slower nodes.
 const TIMEOUT: Duration = Duration::from_millis(400);
 /// Additional time for each log on the page.
@@ -104,7 +106,11 @@ impl Reports {
         let request = StatusRequest { inspected, cursor_prefix, ..StatusRequest::default() };
         let reports = self.ask_each(&mut nodes, request).await;
         let mut contents: Vec<_> = reports.into_iter().flat_map(|report| report.contents).collect();
-        contents.sort_by_key(|content| (content.applied_index, self.context.is_me(NodeId::new(content.node))));
+        contents.sort_by_key(|content| {
+            // Only the leader knows why dead letters are not stored.
+            let knows_problem = content.queues.iter().any(|queue| !queue.dead_letter_problem.is_empty());
+            (content.applied_index, knows_problem, self.context.is_me(NodeId::new(content.node)))
+        });
         // A later content of a log replaces an earlier one.
         contents.into_iter().map(|content| (content.id, content)).collect()
     }
@@ -188,6 +194,7 @@ fn content(log: &LogView, prefix: &str, max_marks: usize) -> v1::LogContent {
         bytes: log.retained().unwrap_or_default().bytes,
         age_ms: (log.archive().end() <= range.start()).then(age).flatten().unwrap_or(0),
         cursors,
+        queues: log.local_queues().into_iter().take(max_marks / MARKS_PER_QUEUE).collect(),
         checkpoints: log
             .local_checkpoints()
             .kept()

@@ -101,7 +101,7 @@ async fn wait_for_jobs(
     }
 }
 
-/// Applies a worker's step. If it asks for jobs, also returns the memory that was reserved for them. `max_bytes` is the
+/// Applies a worker's step. If it locks jobs, also returns the memory that was reserved for them. `max_bytes` is the
 /// worker's limit for their size; 0 for none.
 async fn step(
     permit: &Permit,
@@ -118,8 +118,10 @@ async fn step(
     }
     let node_limit = shared.settings.read_response_bytes.min(answer_limit(shared, permit.caller()));
     let max_bytes = if max_bytes == 0 { node_limit } else { node_limit.min(max_bytes.into()) };
-    let buffer = if work.max_jobs > 0 { Some(shared.read_buffers.reserve(max_bytes).await) } else { None };
-    let delivered = Box::pin(replica.work(name, work, &log.user_name(), in_memory(max_bytes))).await;
+    let user = log.user_name();
+    let applied = replica.apply_step(name, work, &user).await.map_err(|error| log.refused_by_queue(name, error))?;
+    let buffer = if applied.has_locks() { Some(shared.read_buffers.reserve(max_bytes).await) } else { None };
+    let delivered = Box::pin(replica.deliver(name, applied, &user, in_memory(max_bytes))).await;
     Ok((delivered.map_err(|error| log.refused_by_queue(name, error))?, buffer))
 }
 

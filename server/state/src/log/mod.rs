@@ -88,7 +88,7 @@ pub use errors::{AppendError, CommandError, CursorError, ReadError, TrimError, W
 pub use forgotten::ForgottenBatch;
 pub use isolation::{Awaited, Isolation, LogRange};
 pub use job_pages::JobPages;
-pub use jobs::{Delivered, DeliveredJob, QueueAction, QueueError};
+pub use jobs::{AppliedStep, Delivered, DeliveredJob, QueueAction, QueueError};
 pub use machine::{Due, Work};
 pub use machine::{HoldUsage, LogMachine, Retained, Retention};
 pub use offsets::read_offset_row;

@@ -290,7 +290,7 @@ impl LogView {
 
     /// Describes the log's queues as of the last entry applied here. Reads offset rows, but no records.
     pub fn local_queues(&self) -> Vec<v1::QueueDescription> {
-        let mut queues = self.state.view(LogMachine::describe_queues);
+        let mut queues = self.state.view(|log| log.describe_queues(self.clock.stamp()));
         for queue in &mut queues {
             let cursor = format!("{}{}", CursorName::QUEUES, queue.name);
             if queue.unstored_dead_letters > 0 {

@@ -452,6 +452,9 @@ pub struct Queue {
     pub unfinished: ::prost::alloc::vec::Vec<UnfinishedJob>,
     #[prost(message, optional, tag = "7")]
     pub totals: ::core::option::Option<::quipu_protocol::v1::QueueTotals>,
+    /// Log time at which the last job has become a dead letter that is kept, ms.
+    #[prost(int64, optional, tag = "8")]
+    pub last_dead_letter_at: ::core::option::Option<i64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UnfinishedJob {

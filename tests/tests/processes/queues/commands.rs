@@ -50,6 +50,8 @@ async fn exit_code_is_the_answer_and_dead_letters_are_sent_back_once_to_their_ow
     assert_eq!(facts, [["bad", "rejected", "exit code 65: no such customer"], ["broken", "released", "exit code 3"]]);
     cluster.quipu(["queue", "describe", "jobs"]).succeeds().await.shows("2; they go to jobs.dead");
 
+    let listed = cluster.quipu(["queue", "dead-letters", "jobs"]).succeeds().await;
+    listed.shows("1         1  rejected  exit code 65: no such customer  bad");
     cluster.quipu(["queue", "retry", "jobs", "--name", "other"]).succeeds().await.shows("sent 0 dead letters");
     cluster.quipu(["queue", "retry", "jobs", "--count", "1"]).succeeds().await.shows("sent 1 dead letter back");
     cluster.quipu(["queue", "retry", "jobs"]).succeeds().await.shows("sent 1 dead letter back");

@@ -1,6 +1,7 @@
 //! Work queues: their promises with the SDK, and their commands.
 
 mod commands;
+mod monitoring;
 mod permissions;
 mod promises;
 

@@ -16,4 +16,4 @@ mod requests;
 pub(super) use keeper::Keeper;
 pub(super) use proposals::QueueCommands;
 pub use proposals::{QueueAction, QueueError};
-pub use requests::{Delivered, DeliveredJob};
+pub use requests::{AppliedStep, Delivered, DeliveredJob};

@@ -20,7 +20,7 @@ use quipu_raft::types::{LockedOffset, QueueAnswer, Worked};
 
 use super::proposals::{QueueAction, QueueError};
 use crate::log::job_pages::{Content, Page, size_of_record};
-use crate::log::{LogReplica, ReadError};
+use crate::log::{Holder, LogReplica, ReadError};
 
 /// Maximum number of corrections in one step. Each may skip a page of offsets without records. The worker then gets an
 /// empty answer, and asks again.
@@ -37,6 +37,21 @@ pub struct Delivered {
     pub lock_ms: u64,
     /// Number of deliveries after which a job becomes a dead letter.
     pub max_attempts: u32,
+}
+
+/// A worker's step that was applied, and whose jobs are not read yet.
+#[derive(Debug)]
+pub struct AppliedStep {
+    holder: Holder,
+    max_jobs: u32,
+    worked: Worked,
+}
+
+impl AppliedStep {
+    /// Returns true if the step has locked offsets.
+    pub fn has_locks(&self) -> bool {
+        !self.worked.locked.is_empty()
+    }
 }
 
 /// A record that is locked for a worker.
@@ -87,20 +102,45 @@ impl LogReplica {
         user: &str,
         max_bytes: usize,
     ) -> Result<Delivered, QueueError> {
-        let request =
-            stored::QueueWork { worker: work.worker, lock: work.lock, max_jobs: work.max_jobs, ..Default::default() };
-        let Worked { outcomes, mut locked, lock_ms, max_attempts } = self.propose_work(queue, work, user).await?;
+        let applied = self.apply_step(queue, work, user).await?;
+        self.deliver(queue, applied, user, max_bytes).await
+    }
+
+    /// The first part of [`work`](Self::work): applies the step, and reads nothing. A caller that reserves memory for the
+    /// jobs can do that afterwards, instead of keeping it while the entry is committed.
+    pub async fn apply_step(
+        &self,
+        queue: &QueueName,
+        work: stored::QueueWork,
+        user: &str,
+    ) -> Result<AppliedStep, QueueError> {
+        let holder = Holder { worker: work.worker, lock: work.lock };
+        let max_jobs = work.max_jobs;
+        let worked = self.propose_work(queue, work, user).await?;
+        Ok(AppliedStep { holder, max_jobs, worked })
+    }
+
+    /// The second part of [`work`](Self::work): reads the jobs that a step has locked.
+    pub async fn deliver(
+        &self,
+        queue: &QueueName,
+        step: AppliedStep,
+        user: &str,
+        max_bytes: usize,
+    ) -> Result<Delivered, QueueError> {
+        let Holder { worker, lock } = step.holder;
+        let Worked { outcomes, mut locked, lock_ms, max_attempts } = step.worked;
         let mut delivered = Delivered { outcomes, jobs: Vec::new(), lock_ms, max_attempts };
         for corrections in 1.. {
-            let Sorted { jobs, correction, failure } = self.sort(queue, &locked, request.lock, max_bytes).await;
+            let Sorted { jobs, correction, failure } = self.sort(queue, &locked, lock, max_bytes).await;
             delivered.jobs = jobs;
             if correction == stored::QueueWork::default() {
                 break;
             }
             point!("job-locks-corrected");
             let asks_again = delivered.jobs.is_empty() && failure.is_none() && corrections < MAX_CORRECTIONS;
-            let max_jobs = if asks_again { request.max_jobs } else { 0 };
-            let correction = stored::QueueWork { worker: request.worker, lock: request.lock, max_jobs, ..correction };
+            let max_jobs = if asks_again { step.max_jobs } else { 0 };
+            let correction = stored::QueueWork { worker, lock, max_jobs, ..correction };
             let corrected = self.propose_work(queue, correction, user).await;
             let problem = match (corrected, failure) {
                 (Ok(worked), None) if asks_again => {

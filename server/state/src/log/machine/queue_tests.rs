@@ -78,7 +78,11 @@ impl Story {
     }
 
     fn queue(&self) -> v1::QueueDescription {
-        self.log.describe_queues().into_iter().find(|queue| queue.name == "default").expect("it exists")
+        self.log
+            .describe_queues(self.log.log_time().standstill())
+            .into_iter()
+            .find(|queue| queue.name == "default")
+            .expect("it exists")
     }
 
     fn number(&self) -> u64 {

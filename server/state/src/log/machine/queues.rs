@@ -80,15 +80,25 @@ impl LogMachine {
         self.cursors.queue(cursor.as_str()).is_some_and(|queue| queue.has_locks_of(holder))
     }
 
-    /// Describes the queues, as far as the state knows them.
-    pub(in crate::log) fn describe_queues(&self) -> Vec<v1::QueueDescription> {
-        let describe = |(name, queue): (&str, &Queue)| v1::QueueDescription {
-            name: name.strip_prefix(CursorName::QUEUES).unwrap_or(name).to_owned(),
-            owner: self.cursors.get(name).map(|cursor| cursor.owner.clone()).unwrap_or_default(),
-            is_holding: self.cursors.hold_of(name).is_some(),
-            ..queue.describe(self.cursors.supply(queue, self.stable_end()))
-        };
-        self.cursors.queues().map(describe).collect()
+    /// Describes the queues as far as the state knows them, for a clock that shows `stamp`.
+    pub(in crate::log) fn describe_queues(&self, stamp: Stamp) -> Vec<v1::QueueDescription> {
+        let now = self.time.at(stamp);
+        let mut descriptions = Vec::new();
+        for (cursor, queue) in self.cursors.queues() {
+            let name = cursor.strip_prefix(CursorName::QUEUES).unwrap_or(cursor);
+            let retried_at =
+                self.cursors.get(&format!("{}{name}", CursorName::RETRIED)).map(|retried| retried.committed_at);
+            let unretried_at = queue.last_dead_letter_at.filter(|died_at| Some(*died_at) > retried_at);
+            descriptions.push(v1::QueueDescription {
+                name: name.to_owned(),
+                owner: self.cursors.get(cursor).map(|cursor| cursor.owner.clone()).unwrap_or_default(),
+                is_holding: self.cursors.hold_of(cursor).is_some(),
+                dead_letter_age_ms: unretried_at
+                    .map(|died_at| now.get().saturating_sub(died_at.get()).max(0).unsigned_abs()),
+                ..queue.describe(self.cursors.supply(queue, self.stable_end()))
+            });
+        }
+        descriptions
     }
 }
 

@@ -49,6 +49,8 @@ pub struct Queue {
     next: Offset,
     jobs: Jobs,
     totals: v1::QueueTotals,
+    /// Log time at which the last job has become a dead letter that is kept.
+    pub(super) last_dead_letter_at: Option<Timestamp>,
 }
 
 /// The bounds that its log sets for the new jobs of a queue.
@@ -71,6 +73,7 @@ impl Queue {
             next: start,
             jobs: Jobs::default(),
             totals: v1::QueueTotals::default(),
+            last_dead_letter_at: None,
         }
     }
 

@@ -23,13 +23,14 @@ impl Queue {
             next: self.next.get(),
             unfinished: self.jobs.all().map(|(offset, job)| encode(offset, job)).collect(),
             totals: Some(self.totals),
+            last_dead_letter_at: self.last_dead_letter_at.map(Timestamp::get),
         }
     }
 
     /// Returns the queue as a backup keeps it. Its workers and its log's time will be gone then, so locks and delays are
     /// left out. So are the reasons of dead letters, which could make the state too large for a restore.
     pub(in crate::log) fn export(&self) -> stored::Queue {
-        let mut queue = self.snapshot();
+        let mut queue = stored::Queue { last_dead_letter_at: None, ..self.snapshot() };
         for job in &mut queue.unfinished {
             match &mut job.stage {
                 Some(unfinished_job::Stage::Dead(letter)) => letter.reason.clear(),
@@ -78,8 +79,9 @@ impl Queue {
         if jobs.dead().len() > 0 && config.dead_letter_log().is_empty() {
             return Err(refuse("it has dead letters, and no log for them"));
         }
+        let last_dead_letter_at = queue.last_dead_letter_at.map(Timestamp::new);
         let stored::Queue { number, hold_ms, dead_letter_user, .. } = queue;
-        Ok(Self { number, config, hold_ms, dead_letter_user, next, jobs, totals })
+        Ok(Self { number, config, hold_ms, dead_letter_user, next, jobs, totals, last_dead_letter_at })
     }
 }
 

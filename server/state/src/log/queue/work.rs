@@ -49,7 +49,7 @@ impl Queue {
                 point!("job-lock-expired");
             }
             if was_locked && attempts >= self.config.max_attempts() {
-                self.give_up(offset, attempts, Cause::TimedOut, "");
+                self.give_up(offset, attempts, Cause::TimedOut, "", now);
             } else {
                 self.jobs.insert(offset, Job { attempts, stage: Stage::Ready });
             }
@@ -124,9 +124,9 @@ impl Queue {
         let Stage::Locked { holder, .. } = stage else { panic!("the job at {offset} is answered without a lock") };
         match answer.verdict() {
             Verdict::Accept => self.totals.accepted += 1,
-            Verdict::Reject => self.give_up(offset, attempts, Cause::Rejected, &answer.reason),
+            Verdict::Reject => self.give_up(offset, attempts, Cause::Rejected, &answer.reason, now),
             Verdict::Release if attempts >= self.config.max_attempts() => {
-                self.give_up(offset, attempts, Cause::Released, &answer.reason);
+                self.give_up(offset, attempts, Cause::Released, &answer.reason, now);
             }
             Verdict::Release if answer.delay_ms > 0 => {
                 let stage = Stage::Delayed { until: after(now, answer.delay_ms) };
@@ -142,13 +142,14 @@ impl Queue {
     }
 
     /// Makes a dead letter of the job at `offset`, which was removed from its former stage.
-    fn give_up(&mut self, offset: Offset, attempts: u32, cause: Cause, reason: &str) {
+    fn give_up(&mut self, offset: Offset, attempts: u32, cause: Cause, reason: &str, now: Timestamp) {
         let sequence = self.totals.dead_letters;
         self.totals.dead_letters += 1;
         if self.config.dead_letter_log().is_empty() {
             self.totals.discarded += 1;
             return;
         }
+        self.last_dead_letter_at = Some(now);
         let stage = Stage::Dead { sequence, cause, reason: reason.to_owned() };
         self.jobs.insert(offset, Job { attempts, stage });
     }

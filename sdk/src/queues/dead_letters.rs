@@ -1,0 +1,96 @@
+//! Reads the dead letters of a queue that were not sent back to it yet.
+
+use std::sync::Arc;
+
+use quipu_protocol::queues::headers;
+use quipu_protocol::{LogId, LogName, Offset};
+
+use super::address::QueueAddress;
+use crate::cluster::Target;
+use crate::requests::offsets;
+use crate::{
+    Consistency, Cursor, CursorDescription, DeadLetterError, LogError, LogRef, QueueError, ReadFrom, ReadRecord,
+    Reader, ReaderConfig,
+};
+
+/// A job that has failed for good.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DeadLetter {
+    /// Its record in the dead-letter log, with the job's key, value and headers.
+    pub record: ReadRecord,
+    /// Offset of the job in the queue's log.
+    pub job: Offset,
+    /// Number of the job's deliveries.
+    pub attempts: u32,
+    /// The end of the last attempt: `rejected`, `released` or `timed-out`.
+    pub cause: String,
+    /// The worker's text; empty if it has given none.
+    pub reason: String,
+    /// False if the job's record could not be read, so that the dead letter lacks its content.
+    pub has_content: bool,
+}
+
+/// The dead letters of one queue, oldest first; see [`Queue::dead_letters`](crate::Queue::dead_letters).
+#[derive(derive_more::Debug)]
+#[debug("DeadLetters {{ queue: {queue:?}, .. }}")]
+pub struct DeadLetters {
+    queue: QueueAddress,
+    reader: Reader,
+    /// Id of the dead-letter log.
+    pub(super) log: LogId,
+    /// The cursor in the queue's log that says up to where dead letters were sent back.
+    pub(super) cursor: Cursor,
+    /// Its state when the reading has begun.
+    pub(super) retried: Option<CursorDescription>,
+}
+
+impl DeadLetters {
+    /// Begins to read the dead letters of `queue` in the log `name`.
+    pub(super) async fn open(queue: &QueueAddress, name: &LogName) -> Result<Self, DeadLetterError> {
+        let cluster = &queue.cluster;
+        let found = offsets(cluster, Target::Leader(name.clone()), name, 0, Consistency::Linearizable).await;
+        let found = found.map_err(|error| QueueError::from(LogError::of(name, error)))?;
+        let log = LogId::new(found.log_id);
+        let cursor = Cursor::new(Arc::clone(cluster), queue.log_ref(), queue.name.retry_cursor());
+        let retried = cursor.get().await?;
+        // The position may belong to a former dead-letter log.
+        let position = retried.as_ref().filter(|retried| retried.of == Some(log)).and_then(|retried| retried.position);
+        let from = match position {
+            Some(position) if position > found.range.start() => ReadFrom::Offset(position),
+            _ => ReadFrom::Start,
+        };
+        let config = ReaderConfig::default().from(from).follow(false);
+        let reader = Reader::new(Arc::clone(cluster), LogRef::new(name, log), config);
+        Ok(Self { queue: queue.clone(), reader, log, cursor, retried })
+    }
+
+    /// Returns the next dead letter; `None` after the last one that was stored before the first call.
+    pub async fn next(&mut self) -> Result<Option<DeadLetter>, DeadLetterError> {
+        while let Some(record) = self.reader.next().await? {
+            if let Some(letter) = self.decode(record) {
+                return Ok(Some(letter));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns `None` unless `record` is a dead letter of this queue. Several queues may share a dead-letter log.
+    fn decode(&self, record: ReadRecord) -> Option<DeadLetter> {
+        let header = |key: &str| {
+            let header = record.headers.iter().find(|header| header.key == key)?;
+            str::from_utf8(header.value.as_deref()?).ok()
+        };
+        if header(headers::LOG)? != self.queue.log.as_str() || header(headers::QUEUE)? != self.queue.name.as_str() {
+            return None;
+        }
+        Some(DeadLetter {
+            job: Offset::new(header(headers::OFFSET)?.parse().ok()?),
+            attempts: header(headers::ATTEMPTS)?.parse().ok()?,
+            cause: header(headers::CAUSE)?.to_owned(),
+            reason: header(headers::REASON).unwrap_or_default().to_owned(),
+            has_content: header(headers::TIMESTAMP).is_some(),
+            record,
+        })
+    }
+}
