@@ -35,6 +35,10 @@ demo-cache: build ## kill a cache of 200 MB, delete its disk, and watch it resyn
 demo-backup: build ## back a cluster up, destroy all three nodes, restore, and compare
 	scripts/demo-backup "$(QUICK)/quipu"
 
+.PHONY: demo-queue
+demo-queue: build ## run jobs from a work queue while workers and the leader are killed
+	scripts/demo-queue "$(QUICK)/quipu"
+
 .PHONY: demo-locks
 demo-locks: build ## run a lock service that is its own cluster, and kill its leader
 	cargo build --bin quipu --bin quipu-locks

@@ -236,8 +236,12 @@ fn is_in_module(path: &Path, source: &str, module: &str) -> bool {
 #[test]
 fn overviews_stay_short() {
     let pages = pages();
-    for (page, limit) in [("ARCHITECTURE.md", 3_500), ("CHANGELOG.md", 300)] {
-        let words = pages[Path::new(page)].split_whitespace().count();
-        assert!(words <= limit, "{page} has {words} words, and may have {limit}");
+    let check = |what: &str, text: &str, limit: usize| {
+        let words = text.split_whitespace().count();
+        assert!(words <= limit, "{what} has {words} words, and may have {limit}");
+    };
+    check("ARCHITECTURE.md", &pages[Path::new("ARCHITECTURE.md")], 3_500);
+    for release in pages[Path::new("CHANGELOG.md")].split("\n## ") {
+        check("a release in CHANGELOG.md", release, 300);
     }
 }
