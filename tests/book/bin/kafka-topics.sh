@@ -5,9 +5,11 @@ case ${0##*/} in
   kafka-configs.sh) class=ConfigCommand ;;
   kafka-console-consumer.sh) class=consumer.ConsoleConsumer ;;
   kafka-console-producer.sh) class=ConsoleProducer ;;
+  kafka-console-share-consumer.sh) class=consumer.ConsoleShareConsumer ;;
   kafka-consumer-groups.sh) class=consumer.group.ConsumerGroupCommand ;;
   kafka-leader-election.sh) class=LeaderElectionCommand ;;
   kafka-reassign-partitions.sh) class=reassign.ReassignPartitionsCommand ;;
+  kafka-share-groups.sh) class=consumer.group.ShareGroupCommand ;;
   kafka-topics.sh) class=TopicCommand ;;
   kafka-transactions.sh) class=TransactionsCommand ;;
 esac
