@@ -121,8 +121,8 @@ async fn feature_can_be_set_only_to_its_level() {
     for (feature, max_version_level, expected) in [
         ("transaction.version", 2, ErrorCode::NONE),
         ("transaction.version", 1, ErrorCode::INVALID_UPDATE_VERSION),
-        ("share.version", 0, ErrorCode::NONE),
-        ("share.version", 1, ErrorCode::INVALID_UPDATE_VERSION),
+        ("streams.version", 0, ErrorCode::NONE),
+        ("streams.version", 1, ErrorCode::INVALID_UPDATE_VERSION),
     ] {
         let update =
             update_features::RequestFeature { feature: feature.into(), max_version_level, ..Default::default() };

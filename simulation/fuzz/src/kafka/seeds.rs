@@ -248,7 +248,8 @@ impl Seeds {
         };
         self.add(&acknowledge);
         // Earlier inputs decide which offsets the fetch has acquired, so this one may be refused.
-        let batch = share_fetch::AcknowledgementBatch { first_offset: 0, last_offset: 1, acknowledge_types: vec![1, 2] };
+        let batch =
+            share_fetch::AcknowledgementBatch { first_offset: 0, last_offset: 1, acknowledge_types: vec![1, 2] };
         topics[0].partitions[0].acknowledgement_batches.push(batch);
         acknowledge.topics = topics;
         self.add(&acknowledge);
