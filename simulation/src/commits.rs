@@ -70,6 +70,8 @@ pub(crate) struct Entry {
     pub(crate) voters: Option<Vec<Vec<u64>>>,
     /// Hashes of its batches without a producer.
     pub(crate) unnumbered: Vec<u64>,
+    /// True if it has a command to a work queue.
+    pub(crate) has_queue_command: bool,
 }
 
 /// The state of a replica after an entry: a snapshot, or a saved state.
@@ -179,6 +181,10 @@ impl Entry {
                         .iter()
                         .filter(|batch| BatchHeader::parse(batch).is_ok_and(|header| header.producer.is_none()));
                     entry.unnumbered = batches.map(|batch| XxHash3_64::oneshot(batch)).collect();
+                    entry.has_queue_command = append
+                        .commands
+                        .iter()
+                        .any(|command| matches!(command.action, Some(stored::cursor_command::Action::Queue(_))));
                 }
             }
             _ => {}

@@ -303,6 +303,20 @@ pub const ALL: &[(&str, &str)] = &[
         "Without faults, all transactions end, and each last stable offset reaches the end, within 30 s.",
     ),
     ("majorities-suffice", "Within 5 s of the cut of one link, new transactions commit and become readable."),
+    // Of work queues.
+    ("no-job-is-lost", "In the end, each queue has accepted each acknowledged record, or has its dead letter."),
+    ("jobs-are-locked-once", "A job goes to another worker only after a release, or after the whole time of its lock."),
+    (
+        "finished-jobs-stay-finished",
+        "A job is finished once, and is not delivered after a confirmed acceptance or rejection.",
+    ),
+    ("jobs-are-their-records", "A job and its dead letter have the bytes that were appended."),
+    ("aborted-records-are-no-jobs", "No record of an open or aborted transaction becomes a job or a dead letter."),
+    ("dead-letters-are-stored-once", "A job has at most one dead letter."),
+    ("dead-letters-have-a-cause", "A dead letter names its origin, and follows a rejection or the last attempt."),
+    ("dead-letters-return-once", "A dead letter that is sent back becomes exactly one new job."),
+    ("workers-can-go-on", "A client of a queue gets no errors but failed requests and lost locks."),
+    ("queues-finish-their-jobs", "Without faults, one worker finishes all jobs, and all dead letters are stored."),
     // Of Kafka's clients.
     ("kafka-acknowledged-is-stored", "Every replica has an acknowledged batch at its offset."),
     ("kafka-batches-are-stored-once", "A partition has only whole batches that were sent, each once."),
@@ -339,6 +353,7 @@ pub const ALL: &[(&str, &str)] = &[
         "The level rises only if every member has run a build with it since the request.",
     ),
     ("nothing-unknown-is-applied", "No node applies an entry with a field that its build does not know."),
+    ("queues-wait-for-their-level", "Before a finalization, no queue is created, and no disk has a command to one."),
     ("upgrades-can-be-finalized", "Without faults, a cluster of upgraded nodes gets the new level on all of them."),
     // Of a user's program.
     (

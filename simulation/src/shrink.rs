@@ -4,7 +4,7 @@
 //! and every log has the nodes and copies that its faults need.
 
 use crate::cluster::node_config;
-use crate::scenario::{ClientPlan, Job, LogPlan, Scenario};
+use crate::scenario::{ClientPlan, Job, LogPlan, QueuePlan, Scenario};
 use crate::violation::Violation;
 
 /// Minimum length of the phase with faults, in milliseconds.
@@ -212,6 +212,7 @@ fn logs_of(job: &mut Job) -> [Option<&mut usize>; 2] {
         | Job::Transactions { .. }
         | Job::Group { .. }
         | Job::Kafka { .. }
+        | Job::Queue { .. }
         | Job::RevokeKeys
         | Job::Program { .. }
         | Job::Operate { .. }
@@ -242,7 +243,11 @@ fn with_nodes(scenario: &Scenario, nodes: u64) -> Scenario {
         *replicas = (*replicas).min(most);
     }
     for job in smaller.clients.iter_mut().flat_map(|client| &mut client.jobs) {
-        if let Job::Create { replicas, .. } | Job::Visit { replicas, .. } | Job::Recreate { replicas, .. } = job {
+        if let Job::Create { replicas, .. }
+        | Job::Visit { replicas, .. }
+        | Job::Recreate { replicas, .. }
+        | Job::Queue { plan: QueuePlan { replicas, .. }, .. } = job
+        {
             *replicas = (*replicas).min(most);
         }
     }

@@ -10,7 +10,8 @@ use quipu_formats::stored::catalog_command::Command;
 use quipu_formats::{peer, stored};
 use quipu_protocol::batch::{BatchBuilder, Compression, Producer, Record};
 use quipu_protocol::{
-    ClusterId, Index, LogName, NodeId, ProducerEpoch, ProducerId, Sequence, Term, Timestamp, UserName, v1,
+    ClusterId, ClusterLevel, Index, LogName, NodeId, ProducerEpoch, ProducerId, QueueName, Sequence, Term, Timestamp,
+    UserName, v1,
 };
 use quipu_raft::{Machine, Stamp};
 use quipu_state::LogMachine;
@@ -188,6 +189,9 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let passes = archive_commands(NOW);
     seeds.push(input(0, &passes));
     seeds.push(input(2, &[&[snapshot_after::<LogMachine>(&passes)], &appends[..], &passes[..]].concat()));
+    let queues = [&appends[1..2], &queue_commands(NOW)[..]].concat();
+    seeds.push(input(0, &queues));
+    seeds.push(input(2, &[&[snapshot_after::<LogMachine>(&queues[..4])], &queues[4..]].concat()));
     let coordinators = coordinator_commands(NOW);
     seeds.push(input(4, &coordinators));
     seeds.push(input(6, &[&[snapshot_after::<GroupCoordinator>(&coordinators)], &coordinators[..]].concat()));
@@ -275,6 +279,57 @@ fn leader_commands(now: i64) -> Vec<Bytes> {
         Bytes::from(command.encode_to_vec())
     };
     commands.into_iter().map(encode).collect()
+}
+
+/// Commands to a log with six records: a queue is created, a worker answers its jobs in each way, and the queue is tended,
+/// altered, moved and deleted.
+fn queue_commands(now: i64) -> Vec<Bytes> {
+    use stored::queue_command::Action;
+    use v1::Verdict::{Accept, Reject, Release, Renew, Return};
+    let defaults = v1::QueueConfig::defaults_for(&"orders".parse().expect("a name"));
+    let config = v1::QueueConfig { lock_ms: Some(100), max_attempts: Some(2), trim: Some(true), ..defaults };
+    let answer = |(offset, verdict): (u64, v1::Verdict)| v1::Acknowledgement {
+        offset,
+        lock: 1,
+        verdict: verdict.into(),
+        delay_ms: 50,
+        ..Default::default()
+    };
+    let answers = stored::QueueWork {
+        worker: 7,
+        skipped: vec![stored::OffsetSpan { start: 5, end: 6 }],
+        acknowledgements: (0..).zip([Accept, Reject, Release, Renew, Return]).map(answer).collect(),
+        ..Default::default()
+    };
+    let change = v1::QueueConfig { dead_letter_log: Some(String::new()), hold: Some(false), ..Default::default() };
+    let actions = [
+        Action::Create(stored::CreateQueue { config: Some(config), hold_ms: 1_000, ..Default::default() }),
+        Action::Work(stored::QueueWork { worker: 7, lock: 1, max_jobs: 6, ..Default::default() }),
+        Action::Work(answers),
+        Action::DeadLettersStored(stored::DeadLettersStored { number: 1, end: 1 }),
+        Action::Work(stored::QueueWork { worker: 8, max_jobs: 2, remaining: Release.into(), ..Default::default() }),
+        Action::Tend(stored::Blank {}),
+        Action::Alter(stored::AlterQueue { change: Some(change), hold_ms: 0 }),
+        Action::Seek(stored::SeekQueue { start: None, request_id: 4 }),
+        Action::Delete(stored::Blank {}),
+    ];
+    let encode = |(step, action): (i64, Action)| {
+        let action = stored::cursor_command::Action::Queue(stored::QueueCommand { action: Some(action) });
+        let cursor = QueueName::default().cursor().as_str().to_owned();
+        let commands = vec![stored::CursorCommand { cursor, action: Some(action), user: String::new() }];
+        let command = stored::LogCommand {
+            stamp: now + 40 * step,
+            steady_ms: 1_000,
+            level: ClusterLevel::QUEUES.get(),
+            command: Some(stored::log_command::Command::Append(stored::AppendBatches {
+                commands,
+                ..Default::default()
+            })),
+            ..Default::default()
+        };
+        Bytes::from(command.encode_to_vec())
+    };
+    (0..).zip(actions).map(encode).collect()
 }
 
 /// Commands to a log: it is restored, compacted and trimmed.

@@ -36,7 +36,7 @@ const APPEND_ONE: usize = 0;
 const APPEND: &str = "/quipu.v1.Records/Append";
 const READ: &str = "/quipu.v1.Records/Read";
 /// Later calls, so that the ones above keep their numbers.
-const MORE: [&str; 82] = [
+const MORE: [&str; 89] = [
     "/quipu.v1.Records/OffsetAt",
     "/quipu.v1.Cluster/AlterLog",
     "/quipu.v1.Cluster/DeleteLog",
@@ -119,7 +119,15 @@ const MORE: [&str; 82] = [
     "/quipu.v1.Placement/ConfirmDiskLoss",
     "/quipu.v1.Operator/CreateCluster",
     "/quipu.v1.Cluster/FinalizeUpgrade",
+    "/quipu.v1.Queues/CreateQueue",
+    "/quipu.v1.Queues/AlterQueue",
+    RECEIVE,
+    "/quipu.v1.Queues/Acknowledge",
+    "/quipu.v1.Queues/ListQueues",
+    "/quipu.v1.Queues/SeekQueue",
+    "/quipu.v1.Queues/DeleteQueue",
 ];
+const RECEIVE: &str = "/quipu.v1.Queues/Receive";
 const IMPORT_RECORDS: &str = "/quipu.v1.Backups/ImportRecords";
 const CREATE_TOPIC: &str = "/quipu.v1.Topics/CreateTopic";
 const ALTER_TOPIC: &str = "/quipu.v1.Topics/AlterTopic";
@@ -186,7 +194,7 @@ fn call(node: &Node, input: &[u8]) {
             let called =
                 client.unary::<Bytes, Bytes, _>(Request::new(message), PathAndQuery::from_static(path), RawCodec);
             match *path {
-                HEARTBEAT | DESCRIBE_WRITER | WATCH_SESSION | "/quipu.v1.Checkpoints/ReadChunk" => {
+                HEARTBEAT | DESCRIBE_WRITER | RECEIVE | WATCH_SESSION | "/quipu.v1.Checkpoints/ReadChunk" => {
                     if let Some(answer) = poll_briefly(called).await {
                         typed(answer.map(drop));
                     }
@@ -435,7 +443,45 @@ pub fn seeds() -> Vec<Vec<u8>> {
     seeds.extend(backup_seeds());
     seeds.extend(transaction_seeds());
     seeds.extend((52..).zip(topic_seeds()));
+    seeds.extend((91..).zip(queue_seeds()));
     seeds.into_iter().map(|(how, message)| [&[how], &message[..]].concat()).collect()
+}
+
+/// The calls for a work queue, from its creation to its deletion.
+fn queue_seeds() -> [Vec<u8>; 7] {
+    let log = || LOG.to_owned();
+    let queue = || "mails".to_owned();
+    let log_id = 0;
+    let config = Some(v1::QueueConfig { lock_ms: Some(100), max_attempts: Some(2), ..Default::default() });
+    let change = Some(v1::QueueConfig { max_unfinished: Some(3), hold: Some(false), ..Default::default() });
+    let start = Some(v1::QueueStart { at: Some(v1::queue_start::At::Offset(3)) });
+    let jobs = |lock| Some(v1::JobRequest { lock, max_jobs: 2, max_bytes: 100 });
+    let release = v1::Acknowledgement {
+        offset: 3,
+        following: 1,
+        lock: 1,
+        verdict: v1::Verdict::Release.into(),
+        delay_ms: 5,
+        reason: "busy".to_owned(),
+    };
+    let acknowledge = v1::AcknowledgeRequest {
+        log: log(),
+        queue: queue(),
+        worker: 7,
+        acknowledgements: vec![release],
+        leaves: true,
+        jobs: jobs(2),
+        log_id,
+    };
+    [
+        v1::CreateQueueRequest { log: log(), queue: queue(), config, start: None, log_id }.encode_to_vec(),
+        v1::AlterQueueRequest { log: log(), queue: queue(), change, log_id }.encode_to_vec(),
+        v1::ReceiveRequest { log: log(), queue: queue(), worker: 7, jobs: jobs(1), wait_ms: 5, log_id }.encode_to_vec(),
+        acknowledge.encode_to_vec(),
+        v1::ListQueuesRequest { log: log(), log_id }.encode_to_vec(),
+        v1::SeekQueueRequest { log: log(), queue: queue(), start, request_id: 4, log_id }.encode_to_vec(),
+        v1::DeleteQueueRequest { log: log(), queue: queue(), log_id }.encode_to_vec(),
+    ]
 }
 
 /// The calls for topics and consumer groups, and those of peers.

@@ -22,6 +22,7 @@ pub(crate) mod kafka;
 pub mod linearizable;
 pub mod oracle;
 mod order;
+pub(crate) mod queues;
 mod reference;
 pub(crate) mod replicas;
 pub(crate) mod rules;

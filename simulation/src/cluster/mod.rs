@@ -99,6 +99,7 @@ impl Cluster<'_> {
                 scenario.has_relays().then(|| MessageFaults::new(scenario.seed, number, recorder.clone()));
             let host = Host {
                 message_faults,
+                levels: Arc::new(Mutex::new(scenario.releases().former)),
                 identity: certificates.as_ref().map(|certificates| certificates.for_host(&host_name(number), number)),
                 closed: Arc::clone(&closed),
                 suspensions: Arc::clone(&suspensions),

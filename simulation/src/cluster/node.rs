@@ -14,7 +14,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quipu_protocol::{SupportedLevels, WITH_TEST_LEVEL};
+use quipu_protocol::SupportedLevels;
 use quipu_server::config::{ConfigError, ServerConfig};
 use quipu_server::{NodeEnvironment, Server};
 use quipu_storage::{Disk, Kv, MemoryDisk, MemoryKv};
@@ -34,7 +34,7 @@ use crate::environment::random::SeededRandom;
 use crate::event::{EventKind, Stop};
 use crate::points::{self, Origin};
 use crate::recorder::Recorder;
-use crate::scenario::Scenario;
+use crate::scenario::{Releases, Scenario};
 use crate::segments::{self, Segment};
 
 /// Random streams of the nodes' key-value stores.
@@ -48,6 +48,7 @@ pub(crate) struct Node {
     pub(crate) metadata: Arc<KvBehaviour>,
     pub(crate) medium: Arc<Medium>,
     pub(crate) operator: Operator,
+    releases: Releases,
     config: ServerConfig,
     recorder: Recorder,
     /// The object store, if the scenario has one.
@@ -103,6 +104,7 @@ impl Node {
             host,
             medium: Medium::new(number, rules, recorder),
             operator: Operator::default(),
+            releases: scenario.releases(),
             config: node_config(scenario, number)?,
             recorder: recorder.clone(),
             objects,
@@ -111,7 +113,7 @@ impl Node {
                 kv: Arc::new(MemoryKv::new()),
                 boots: 0,
                 process: Process::Up { serves: false },
-                build: SupportedLevels::RELEASED,
+                build: scenario.releases().former,
                 is_shutting_down: false,
                 server: Weak::new(),
                 tasks: None,
@@ -145,7 +147,7 @@ impl Node {
 
     /// Returns true if its last process has run the build of the next release.
     pub(crate) fn ran_next_release(&self) -> bool {
-        self.state.lock().build == WITH_TEST_LEVEL
+        self.state.lock().build == self.releases.next
     }
 
     /// Number of processes that were started.
@@ -315,7 +317,7 @@ impl Node {
                 self.ended(Stop::ShutDown, "asked to".to_owned());
             }
             () = ready => {}
-            () = self.operator.serve(server.node(), &self.recorder) => {}
+            () = self.operator.serve(server.node(), self.releases.next.max, &self.recorder) => {}
         }
     }
 

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use quipu_formats::stored;
 use quipu_formats::stored::catalog_command::Command;
 use quipu_node::{PlacementError, RaftNode};
-use quipu_protocol::{TEST_LEVEL, v1};
+use quipu_protocol::{ClusterLevel, v1};
 use quipu_raft::machine::marked_command;
 use tokio::sync::Notify;
 
@@ -54,20 +54,20 @@ impl Operator {
         *self.unknown_field.lock()
     }
 
-    /// Carries out the requests, one at a time, until the process of `node` ends.
-    pub(super) async fn serve(&self, node: &RaftNode, recorder: &Recorder) {
+    /// Carries out the requests, one at a time, until the process of `node` ends. A finalization asks for `level`.
+    pub(super) async fn serve(&self, node: &RaftNode, level: ClusterLevel, recorder: &Recorder) {
         loop {
             tokio::select! {
                 biased;
-                () = self.finalize.notified() => self.finalize(node, recorder).await,
+                () = self.finalize.notified() => self.finalize(node, level, recorder).await,
                 () = self.write_unknown_field.notified() => self.propose_unknown_field(node).await,
             }
         }
     }
 
-    async fn finalize(&self, node: &RaftNode, recorder: &Recorder) {
+    async fn finalize(&self, node: &RaftNode, level: ClusterLevel, recorder: &Recorder) {
         self.finalizations.lock().push(now());
-        match node.upgrades().finalize(TEST_LEVEL).await {
+        match node.upgrades().finalize(level).await {
             Ok(_) => recorder.mark(now(), "upgrade-finalized"),
             Err(PlacementError::Refused(v1::Error { kind: Some(v1::error::Kind::UpgradeBlocked(_)), .. })) => {
                 self.finalizations.lock().pop();

@@ -21,12 +21,12 @@ use crate::cluster::Cluster;
 use crate::environment::Host;
 use crate::environment::clock::now;
 use crate::history::{Call, Copies, Outcome, UNSEEN};
-use crate::scenario::{BurstPlan, LogPlan, names};
+use crate::scenario::{BurstPlan, LogPlan, QueuePlan, names};
 use crate::violation::Violation;
 #[cfg(feature = "postgres")]
 use crate::workloads::wal;
 use crate::workloads::{
-    Context, Shared, burst, checkpoints, create, filling, groups, kafka, pipeline, placement, read, spanning,
+    Context, Shared, burst, checkpoints, create, filling, groups, kafka, pipeline, placement, queues, read, spanning,
 };
 
 /// Client number of the judge.
@@ -49,6 +49,8 @@ pub(super) enum JudgeTask {
     LeaveHungDisk(String, Arc<AtomicU64>),
     /// Have every reader group read all of its logs.
     ReadTheRest,
+    /// Finish all jobs of the work queues, and judge them.
+    FinishQueues(QueuePlan),
     /// Read the contents of every replica of every log.
     Copies,
     /// End the uploads to this log, and read its checkpoints.
@@ -195,6 +197,10 @@ async fn execute(context: &Context, question: JudgeTask) -> JudgeResult {
             Box::pin(kafka::execute(context, task)).await;
             JudgeResult::Done
         }
+        JudgeTask::FinishQueues(plan) => {
+            Box::pin(queues::finish(context, plan)).await;
+            JudgeResult::Done
+        }
         JudgeTask::SpanNodes => {
             Box::pin(spanning::run(context)).await;
             JudgeResult::Done
@@ -256,6 +262,10 @@ async fn all_copies(context: &Context) -> Copies {
         if recreated().gone().contains(&log.id) {
             let details = format!("log {} is there again, as {}, after it was deleted", log.name, log.id);
             context.shared.recorder.violated(now(), Violation::new("deleted-log-stays-gone", details), None);
+        }
+        if [names::JOBS, names::DEAD_LETTERS].contains(&log.name.as_str()) {
+            // The history has nothing of these logs, and their queues were judged before.
+            continue;
         }
         if [names::REPLICATED, names::WAL].contains(&log.name.as_str()) {
             // The history has only its creation.

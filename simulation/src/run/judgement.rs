@@ -110,6 +110,7 @@ impl Run<'_> {
         }
         match self.scenario.judgement {
             Judgement::Full => self.judge_with_patience(),
+            Judgement::Brief if self.scenario.has_only_queues() => self.check_idle_logs(),
             Judgement::Brief | Judgement::Journals => self.check_full_disks(),
         }
         self.check_cut_link();

@@ -29,6 +29,7 @@ mod observations;
 mod placement;
 mod probe;
 mod program;
+mod queues;
 mod readiness;
 mod recovered_copy;
 mod sleep;
@@ -48,6 +49,7 @@ use tokio::sync::watch;
 use crate::checkers::access::AccessHistory;
 use crate::checkers::always::Always;
 use crate::checkers::groups::Groups;
+use crate::checkers::queues::Queues;
 use crate::checkers::replicas::Replicas;
 use crate::cluster::Cluster;
 use crate::event::{EventKind, Phase, Stop};
@@ -130,6 +132,7 @@ pub(crate) struct Run<'a> {
     finished: Arc<Mutex<BTreeSet<(u64, usize)>>>,
     recreated: Arc<Mutex<RecreatedLogs>>,
     groups: Arc<Mutex<Groups>>,
+    queues: Arc<Mutex<Queues>>,
     access: Arc<Mutex<AccessHistory>>,
     #[cfg(feature = "postgres")]
     database: Arc<Mutex<Database>>,
@@ -200,6 +203,7 @@ impl<'a> Run<'a> {
             ledger: Arc::default(),
             steps: Arc::default(),
             groups: Arc::default(),
+            queues: Arc::default(),
             checkpoints: Arc::default(),
             replicas: Arc::default(),
             disks: Arc::default(),
@@ -249,6 +253,7 @@ impl<'a> Run<'a> {
             finished: Arc::clone(&shared.finished),
             recreated: Arc::clone(&shared.recreated),
             groups: Arc::clone(&shared.groups),
+            queues: Arc::clone(&shared.queues),
             access: Arc::clone(&shared.access),
             #[cfg(feature = "postgres")]
             database: Arc::clone(&shared.database),
@@ -287,6 +292,7 @@ impl<'a> Run<'a> {
         if self.has_upgrades {
             self.finalize_upgrade();
         }
+        self.finish_queues();
         if !self.until(WHOLE_LIMIT, Self::is_whole) {
             let missing = self.what_is_missing();
             self.violated("all-replicas-come-back", format!("not within {WHOLE_LIMIT:?}: {missing}"));

@@ -16,6 +16,8 @@ use crate::violation::Violation;
 const CALLS_OF_A_CANDIDATE: u64 = 4;
 /// Number of such calls of a receiver of WAL: its appends in flight, its reads, and those of its checks.
 const CALLS_OF_A_RECEIVER: u64 = 20;
+/// Number of such calls of a client of queues: a worker has two in flight.
+const CALLS_OF_A_QUEUE_JOB: u64 = 2;
 /// Number of calls that are in no history, and wait for a node with TLS to confirm its rules.
 const CALLS_BEFORE_PERMISSION: u64 = 48;
 
@@ -27,7 +29,8 @@ impl Run<'_> {
         let unconfirmed = if self.scenario.secured { CALLS_BEFORE_PERMISSION } else { 0 };
         // The history lacks the calls of a burst: one for each of its logs, all at once.
         let of_burst = self.scenario.burst.map_or(0, |burst| u64::from(burst.logs));
-        let calls = self.history.pending() as u64 + of_candidates + of_receivers + unconfirmed + of_burst;
+        let of_queues = self.scenario.queue_jobs() as u64 * CALLS_OF_A_QUEUE_JOB;
+        let calls = self.history.pending() as u64 + of_queues + of_candidates + of_receivers + unconfirmed + of_burst;
         // A user's program may make any number.
         let calls = if self.scenario.has_program() { u32::MAX.into() } else { calls };
         let now = self.now();
@@ -119,7 +122,8 @@ impl Run<'_> {
 
     fn tasks_of(&self, node: &Node) -> Tasks {
         let retention_logs = self.scenario.logs.iter().filter(|log| log.has_retention()).count();
-        node.tasks(self.cluster.nodes.len() as u64 - 1, retention_logs as u64)
+        let of_queues = self.scenario.queue_plan().is_some_and(|plan| plan.has_retention);
+        node.tasks(self.cluster.nodes.len() as u64 - 1, retention_logs as u64 + u64::from(of_queues))
     }
 
     /// Nodes that lead a group.

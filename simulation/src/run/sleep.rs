@@ -9,6 +9,7 @@ use quipu_storage::journal::EntryId;
 
 use super::judge::JudgeTask;
 use super::{Run, STAYING_TIMEOUTS, WHOLE_LIMIT};
+use crate::scenario::names::{DEAD_LETTERS, JOBS};
 
 /// Limit until all logs sleep.
 const SLEEP_LIMIT: Duration = Duration::from_secs(30);
@@ -90,6 +91,12 @@ impl Run<'_> {
         let Some(server) = self.cluster.nodes.values().find_map(|node| node.server()) else { return };
         let mut names = self.history.created();
         names.retain(|name| !self.scenario.logs.iter().any(|log| log.name == *name && log.has_retention()));
+        if let Some(plan) = self.scenario.queue_plan() {
+            names.push(DEAD_LETTERS.to_owned());
+            if !plan.has_retention {
+                names.push(JOBS.to_owned());
+            }
+        }
         let logs: BTreeSet<_> = names.iter().filter_map(|name| server.node().log_id(&name.parse().ok()?)).collect();
         let calm = self.scenario.election_timeout() * STAYING_TIMEOUTS;
         let mut last_awake = (self.now(), None);

@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quipu_protocol::{SupportedLevels, TEST_LEVEL, WITH_TEST_LEVEL};
 use quipu_state::catalog::Catalog;
 
 use super::{Run, WHOLE_LIMIT};
+use crate::checkers::queues;
 use crate::cluster::{Node, UnknownField};
 
 /// Parts of the messages with which a node ends whose build is too old.
@@ -42,6 +42,18 @@ impl Run<'_> {
                 self.check_finalization(node);
             }
         }
+        if self.scenario.begins_at_first_level {
+            self.check_queues_wait();
+        }
+    }
+
+    /// Checks that nothing of queues exists before a finalization. The former build is this code with fewer levels, so it
+    /// would not stop at their fields. A queue's state and its dead letters can only follow from a command to it.
+    fn check_queues_wait(&self) {
+        let are_used = self.queues.lock().is_created || self.cluster.rules.lock().has_queue_commands();
+        if let Err(violation) = queues::check_level(are_used, self.finalizing_since().is_some()) {
+            self.recorder.violated(self.now(), violation, None);
+        }
     }
 
     /// If `node` has the next level, checks that an operator has asked for it, and that every member has run the next
@@ -49,8 +61,9 @@ impl Run<'_> {
     fn check_finalization(&mut self, node: &Node) {
         let Some(server) = node.server() else { return };
         let upgrades = server.node().upgrades();
-        let is_in_catalog = upgrades.cluster_level() == Some(TEST_LEVEL);
-        if !is_in_catalog && upgrades.node_level() != TEST_LEVEL {
+        let next_level = self.scenario.releases().next.max;
+        let is_in_catalog = upgrades.cluster_level() == Some(next_level);
+        if !is_in_catalog && upgrades.node_level() != next_level {
             return;
         }
         let Some(since) = self.finalizing_since() else {
@@ -92,7 +105,7 @@ impl Run<'_> {
             self.violated("way-back-stays-open", format!("node {number} ended with the former release: {why}"));
         }
         self.recorder.mark(self.now(), "former-release-refused");
-        *node.host.levels.lock() = WITH_TEST_LEVEL;
+        *node.host.levels.lock() = self.scenario.releases().next;
         true
     }
 
@@ -107,9 +120,9 @@ impl Run<'_> {
         let stays_mixed = self.is_way_back_open() && self.cluster.draw().is_multiple_of(2);
         for node in self.cluster.nodes.clone().values() {
             if !stays_mixed {
-                *node.host.levels.lock() = WITH_TEST_LEVEL;
+                *node.host.levels.lock() = self.scenario.releases().next;
             }
-            let has_next_release = *node.host.levels.lock() == WITH_TEST_LEVEL;
+            let has_next_release = *node.host.levels.lock() == self.scenario.releases().next;
             if node.ran_next_release() != has_next_release {
                 self.restart(node.number);
             }
@@ -118,11 +131,12 @@ impl Run<'_> {
 
     /// Checks that a cluster without faults can be finalized, if all its nodes have the next release.
     pub(super) fn finalize_upgrade(&mut self) {
-        if !self.nodes_with(SupportedLevels::RELEASED).is_empty() {
+        if !self.nodes_with(self.scenario.releases().former).is_empty() {
             return;
         }
+        let next_level = self.scenario.releases().next.max;
         let has_level =
-            |node: &Node| node.server().is_some_and(|server| server.node().upgrades().node_level() == TEST_LEVEL);
+            |node: &Node| node.server().is_some_and(|server| server.node().upgrades().node_level() == next_level);
         let mut ask_at = self.now();
         let is_finalized = self.until(WHOLE_LIMIT, |run| {
             let is_done = run.cluster.nodes.values().all(|node| has_level(node));

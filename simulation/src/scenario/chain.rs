@@ -56,6 +56,17 @@ pub(super) const ARCHIVE_POINTS: &[&str] = &["rewrite-begun", "archive-written",
 pub(super) const TRANSACTION_POINTS: &[&str] =
     &["transaction-decided", "transaction-decided", "journal-written", "commit-advanced"];
 
+/// Points of work queues. A crash between the two steps of a dead letter must not store it twice.
+pub(super) const QUEUE_POINTS: &[&str] = &[
+    "dead-letters-carried",
+    "dead-letters-carried",
+    "dead-letters-carried",
+    "job-lock-expired",
+    "job-locks-corrected",
+    "commit-advanced",
+    "leader-elected",
+];
+
 /// One step of a chain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Step {

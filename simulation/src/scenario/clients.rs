@@ -50,6 +50,48 @@ pub struct WalPlan {
     pub life_ms: u64,
 }
 
+/// Settings of the work queues of a run, and of their log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct QueuePlan {
+    /// Number of the log's replicas.
+    pub replicas: u32,
+    /// Number of queues.
+    pub queues: usize,
+    /// Time for which a job is locked, in milliseconds.
+    pub lock_ms: u64,
+    /// Number of deliveries after which a job becomes a dead letter.
+    pub max_attempts: u32,
+    /// Maximum number of jobs that a queue has delivered and not finished.
+    pub max_unfinished: u32,
+    /// True if the queues hold their unfinished records.
+    pub holds: bool,
+    /// True if the log is trimmed behind the finished jobs.
+    pub trims: bool,
+    /// True if retention deletes nearly all records that are not held.
+    pub has_retention: bool,
+}
+
+/// The work of a client of queues.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum QueueRole {
+    /// Appends jobs.
+    Producer,
+    /// Appends jobs in transactions, and aborts some of these.
+    TransactionalProducer,
+    /// Runs one worker after the other.
+    Worker {
+        /// Position of the queue.
+        queue: usize,
+        /// Maximum number of jobs that are locked for a worker at a time.
+        prefetch: u32,
+    },
+    /// Sends dead letters back.
+    Operator {
+        /// Position of the queue.
+        queue: usize,
+    },
+}
+
 impl ClientPlan {
     /// Options of its replicated state machine, if it has one.
     pub(crate) fn replica(&self) -> Option<ReplicaPlan> {
@@ -279,6 +321,13 @@ pub enum Job {
     Transactions {
         /// False for key compaction; `None` without an archive.
         is_tiered: Option<bool>,
+    },
+    /// Uses the work queues of a log that it creates.
+    Queue {
+        /// Their settings, which are the same for all such jobs.
+        plan: QueuePlan,
+        /// Its work.
+        role: QueueRole,
     },
     /// Uses Kafka's protocol.
     Kafka {

@@ -14,6 +14,7 @@ mod kafka_role;
 pub(crate) mod names;
 mod placement;
 mod program;
+mod queues;
 mod security;
 mod small;
 mod specials;
@@ -33,12 +34,13 @@ use clients::client;
 
 pub use burst::BurstPlan;
 pub use chain::{Action, Step, Target};
-pub use clients::{ClientPlan, Job, ReplicaPlan, WalPlan};
+pub use clients::{ClientPlan, Job, QueuePlan, QueueRole, ReplicaPlan, WalPlan};
 pub use family::Family;
 pub use full_disks::{FullDisksPlan, Remedy};
 pub use kafka::KAFKA_SEEDS;
 pub use kafka_role::KafkaRole;
 pub(crate) use security::OVERLAP_MS;
+pub(crate) use upgrades::Releases;
 
 /// Input of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,6 +83,10 @@ pub struct Scenario {
     /// The part of a node that runs in place of a cluster. Only the seed and the length of the chaos count then.
     #[serde(default)]
     pub component: Option<Component>,
+    /// True if the nodes begin with a build that has only the first level, and are upgraded to this release. Otherwise
+    /// they begin with this release, and an upgrade brings the level of tests.
+    #[serde(default)]
+    pub begins_at_first_level: bool,
 }
 
 /// A part of a node that can run alone.
@@ -257,6 +263,7 @@ impl Scenario {
             .with_an_operator()
             .with_kafka()
             .or_burst()
+            .with_some_queues()
     }
 
     /// Numbers of the clients that compete for a leadership.
@@ -343,6 +350,9 @@ impl Scenario {
             format!("after {}: {:?} {:?}", step.after.as_deref().unwrap_or("that"), step.action, step.target)
         };
         lines.extend((1..).zip(&self.chain).map(|(number, planned)| (format!("step {number}"), step(planned))));
+        if self.begins_at_first_level {
+            lines.push(("first build".to_owned(), self.releases().former.to_string()));
+        }
         if self.secured {
             lines.push(("TLS".to_owned(), "on".to_owned()));
         }

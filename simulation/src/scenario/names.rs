@@ -10,6 +10,10 @@ pub(crate) const OUTPUT: &str = "carried-over";
 pub(crate) const REPLICATED: &str = "replicated";
 /// The log of PostgreSQL's WAL.
 pub(crate) const WAL: &str = "wal";
+/// The log with work queues.
+pub(crate) const JOBS: &str = "jobs";
+/// The log of their dead letters.
+pub(crate) const DEAD_LETTERS: &str = "jobs.dead";
 /// Topic and number of each partition that Kafka's clients use.
 pub(crate) const PARTITIONS: [(&str, i32); 3] = [("events", 0), ("events", 1), ("table", 0)];
 

@@ -6,7 +6,9 @@
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::chain::{self, ARCHIVE_POINTS, RAFT_POINTS, SORTING_POINTS, STORAGE_POINTS, TRANSACTION_POINTS};
+use super::chain::{
+    self, ARCHIVE_POINTS, QUEUE_POINTS, RAFT_POINTS, SORTING_POINTS, STORAGE_POINTS, TRANSACTION_POINTS,
+};
 use super::{
     Breaks, ClientPlan, Component, FaultPlan, Job, Judgement, LogPlan, Scenario, Timing, faults_of_messages, pick, plan,
 };
@@ -159,12 +161,21 @@ pub(super) const FOCUSES: &[Focus] = &[
     focus("upgrades", 0, 1_000, |scenario, chance| {
         let other_seeds = std::iter::repeat_with(|| chance.random_range(LATER_SEEDS.0..1 << 40));
         let other = other_seeds.map(Scenario::draw).find(Scenario::suits_upgrades).expect("the seeds do not end");
-        Scenario { seed: scenario.seed, ..other }.with_upgrades(chance)
+        let upgraded = Scenario { seed: scenario.seed, ..other }.with_upgrades(chance);
+        if upgraded.suits_queues() && chance.random_ratio(1, 3) {
+            upgraded.beginning_at_first_level(chance).with_queues(chance)
+        } else {
+            upgraded
+        }
+    }),
+    focus("queues", 0, 3_000, |scenario, chance| scenario.for_queues(chance).with_queues(chance)),
+    focus("queue-upgrades", 0, 4_000, |scenario, chance| {
+        scenario.for_queues(chance).with_upgrades(chance).beginning_at_first_level(chance).with_queues(chance)
     }),
 ];
 
 /// From this seed on, one in so many has each focus without a weight. A weight would give the seeds of the seeded bugs other scenarios.
-const LATER_SEEDS: (u64, u64) = (1_000_000, 25);
+pub(super) const LATER_SEEDS: (u64, u64) = (1_000_000, 25);
 
 pub(super) fn focus_of(seed: u64) -> &'static Focus {
     let mut later = (1..).zip(FOCUSES.iter().filter(|focus| focus.weight == 0));
@@ -321,6 +332,39 @@ impl Scenario {
             2 if chance.random() => self.with_overdue_transactions(chance),
             _ => self,
         }
+    }
+
+    /// Removes the clients, and plans faults that strike between the steps of a job or of a dead letter.
+    fn for_queues(mut self, chance: &mut StdRng) -> Self {
+        self.clients = Vec::new();
+        self.settings.insert("log.floor_step_bytes".to_owned(), 1);
+        self.timing = Timing {
+            latency_ms: pick(chance, &[2, 5, 10]),
+            disk_us: pick(chance, &[(50, 1_000), (500, 5_000)]),
+            ..self.timing
+        };
+        let kinds = [
+            Kind::ClientCrash,
+            Kind::ClockJump,
+            Kind::EmptyDisk,
+            Kind::Hold,
+            Kind::IsolatedLeader,
+            Kind::Kill,
+            Kind::LeaderTransferAll,
+            Kind::LostMetadata,
+            Kind::LostReplies,
+            Kind::Pause,
+            Kind::PowerLossMany,
+            Kind::Reset,
+        ];
+        let chosen = [(); 2].map(|()| pick(chance, &kinds));
+        self = match chance.random_range(0..4) {
+            0 => self,
+            1 => self.calm().chained(chance, QUEUE_POINTS),
+            2 => self.calm().often(chance, &chosen).chained(chance, QUEUE_POINTS),
+            _ => self.calm().often(chance, &chosen).often(chance, &chosen),
+        };
+        if chance.random_ratio(1, 4) { self.drowsy() } else { self }
     }
 
     /// Replaces all faults by one that stalls a node until it has twice looked for open transactions, 5 s apart.

@@ -1,5 +1,6 @@
 //! Scenarios with two releases. Each is the scenario of another family, with the steps of an upgrade among its faults.
 
+use quipu_protocol::{ClusterLevel, SupportedLevels, WITH_TEST_LEVEL};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 
@@ -25,10 +26,41 @@ const STEPS: [Kind; 9] = [
     Kind::Finalize,
 ];
 
+/// The levels of the two builds of a run. Nodes begin with the former one.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Releases {
+    pub(crate) former: SupportedLevels,
+    pub(crate) next: SupportedLevels,
+}
+
 impl Scenario {
+    /// The builds between which its nodes change.
+    pub(crate) const fn releases(&self) -> Releases {
+        if self.begins_at_first_level {
+            let former = SupportedLevels { min: ClusterLevel::FIRST, max: ClusterLevel::FIRST };
+            Releases { former, next: SupportedLevels::RELEASED }
+        } else {
+            Releases { former: SupportedLevels::RELEASED, next: WITH_TEST_LEVEL }
+        }
+    }
+
+    /// Turns the scenario's upgrade into the one from the first level to this release.
+    pub(super) fn beginning_at_first_level(mut self, chance: &mut StdRng) -> Self {
+        self.begins_at_first_level = true;
+        // That field belongs to the level of tests, which neither of the two builds has.
+        self.faults.retain(|fault| fault.kind != Kind::UnknownField);
+        // Without roll-backs, the finalization often comes while faults still strike.
+        if chance.random_ratio(2, 3) {
+            for fault in self.faults.iter_mut().filter(|fault| fault.kind == Kind::RollBack) {
+                fault.kind = Kind::Upgrade;
+            }
+        }
+        self
+    }
+
     /// Returns true if nodes change between the builds of two releases.
     pub(crate) fn has_upgrades(&self) -> bool {
-        self.faults.iter().any(|fault| fault.kind.is_of_an_upgrade())
+        self.begins_at_first_level || self.faults.iter().any(|fault| fault.kind.is_of_an_upgrade())
     }
 
     /// Returns true if further restarts of nodes would disturb nothing that the scenario judges.

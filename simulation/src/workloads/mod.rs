@@ -21,6 +21,7 @@ mod late;
 pub(crate) mod pipeline;
 pub(crate) mod placement;
 pub(crate) mod program;
+pub(crate) mod queues;
 pub(crate) mod read;
 pub(crate) mod recreate;
 mod remember;
@@ -46,6 +47,7 @@ use tokio::sync::watch;
 
 use crate::checkers::access::AccessHistory;
 use crate::checkers::groups::Groups;
+use crate::checkers::queues::Queues;
 use crate::checkers::replicas::Replicas;
 use crate::checkers::transactions::Ledger;
 use crate::environment::Host;
@@ -99,6 +101,8 @@ pub(crate) struct Shared {
     pub(crate) steps: Arc<Mutex<Steps>>,
     /// Deliveries and commits of reader groups.
     pub(crate) groups: Arc<Mutex<Groups>>,
+    /// Appends and deliveries of jobs.
+    pub(crate) queues: Arc<Mutex<Queues>>,
     /// The newest checkpoints.
     pub(crate) checkpoints: Arc<Mutex<checkpoints::Newest>>,
     /// Commands, states and leaderships of replicated state machines.
@@ -322,6 +326,7 @@ async fn do_job(context: Context, job: Job) {
         Job::Operate { pause_ms, until_ms } => Box::pin(placement::run(context, pause_ms, until_ms)).await,
         Job::Kafka { role, pause_ms } => Box::pin(kafka::run(context, role, pause_ms)).await,
         Job::Transactions { is_tiered } => Box::pin(kafka::transactions::run(&context, is_tiered)).await,
+        Job::Queue { plan, role } => Box::pin(queues::run(&context, plan, role)).await,
         Job::RevokeKeys => Box::pin(access::revoke_keys(context)).await,
         #[cfg(feature = "postgres")]
         Job::Receive { log, plan } => Box::pin(wal::run(context, log, plan)).await,

@@ -24,8 +24,8 @@ use crate::violation::Violation;
 const OWN: u64 = 37;
 /// Tasks that are just ending: all connections break at once when they are reset.
 const ENDING: u64 = 24;
-/// 7 workers of openraft, compaction, 3 watchers, and the append queue or a coordinator.
-const A_REPLICA: u64 = 12;
+/// 7 workers of openraft, compaction, 3 watchers, the keeper of queues, and the append queue or a coordinator.
+const A_REPLICA: u64 = 13;
 /// A leader's replication to another member.
 const A_MEMBER: u64 = 2;
 /// Unanswered requests of a replica to another member, in both rounds of an election. All groups of

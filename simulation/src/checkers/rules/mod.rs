@@ -33,6 +33,8 @@ pub(crate) struct Rules {
     tick: Duration,
     /// True if a client may repeat a batch without a producer, although its outcome is unknown.
     has_blind_retries: bool,
+    /// True once a disk has synced a command to a work queue.
+    has_queue_commands: bool,
 }
 
 #[derive(Default)]
@@ -88,8 +90,16 @@ impl Rules {
 
     /// Checks a frame that has reached stable storage.
     pub(crate) fn on_stored(&mut self, key: ReplicaKey, change: Change) -> Result<(), Violation> {
+        if let Change::Entries(entries) = &change {
+            self.has_queue_commands |= entries.iter().any(|entry| entry.has_queue_command);
+        }
         let group = self.groups.entry(key.group).or_default();
         group.store(key.replica, change, self.has_blind_retries).map_err(about(key))
+    }
+
+    /// Returns true once a disk has synced a command to a work queue.
+    pub(crate) const fn has_queue_commands(&self) -> bool {
+        self.has_queue_commands
     }
 
     /// Records that a fault has taken the entries after `last` from a replica. Those that are committed stay so, and

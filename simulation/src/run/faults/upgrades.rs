@@ -1,25 +1,26 @@
 //! The steps of an upgrade, as faults.
 
-use quipu_protocol::{LogId, SupportedLevels, WITH_TEST_LEVEL};
+use quipu_protocol::{LogId, SupportedLevels};
 use quipu_raft::Role;
 
 use super::{Draw, Kind, Strike, Undo};
 use crate::event::Stop;
 use crate::run::Run;
-use crate::scenario::FaultPlan;
+use crate::scenario::{FaultPlan, Releases};
 
 impl Run<'_> {
     pub(super) fn strike_builds(&mut self, plan: &FaultPlan, draw: &mut Draw) -> Option<Strike> {
+        let Releases { former, next } = self.scenario.releases();
         match plan.kind {
             Kind::Upgrade => {
-                let old = self.nodes_with(SupportedLevels::RELEASED);
+                let old = self.nodes_with(former);
                 let one = draw.one(&old)?;
                 let nodes = if draw.below(3) == 0 { old } else { vec![one] };
-                Some(self.replace_builds(nodes, WITH_TEST_LEVEL, draw))
+                Some(self.replace_builds(nodes, next, draw))
             }
             Kind::RollBack => {
-                let node = draw.one(&self.nodes_with(WITH_TEST_LEVEL))?;
-                Some(self.replace_builds(vec![node], SupportedLevels::RELEASED, draw))
+                let node = draw.one(&self.nodes_with(next))?;
+                Some(self.replace_builds(vec![node], former, draw))
             }
             Kind::Finalize => {
                 let serving = self.cluster.nodes.values().filter(|node| node.serves());
