@@ -258,8 +258,10 @@ impl Trail<'_> {
             format!("one job has the dead letters {:?}", self.letters)
         })?;
         let Some(letter) = self.letters.first() else { return Ok(()) };
+        // A late copy of a request can lock the job again under the same number. The answer to the earlier delivery then
+        // ends that attempt.
         let was_answered = |verdict| {
-            self.deliveries.iter().any(|delivery| delivery.attempt == letter.attempts && delivery.has(verdict))
+            self.deliveries.iter().any(|delivery| delivery.attempt <= letter.attempts && delivery.has(verdict))
         };
         let has_used_all_attempts = letter.attempts == end.max_attempts;
         let has_cause = match letter.cause.as_str() {
