@@ -22,7 +22,7 @@ use quipu_protocol::{ConsumerGroupId, CursorName, LogConfig, LogName, Offset, Qu
 use super::proposals::{QueueAction, QueueCommands};
 use super::requests::is_for;
 use crate::log::job_pages::{Content, PageReader, size_of_record};
-use crate::log::queue::{Job, Stage};
+use crate::log::queue::{Job, Queue, Stage};
 use crate::log::{AppendConditions, BatchRefusal, DeadLetterLog, LogReplica, LogView, Timestamps, check_batch};
 
 /// Maximum number of dead letters in one batch.
@@ -164,8 +164,7 @@ impl DeadLetterSender<'_> {
         drop(turn);
 
         let cursor = unstored.queue.cursor();
-        let issued_end =
-            self.log.state.view(|log| log.cursors().queue(cursor.as_str()).map(|queue| queue.dead_letter_end()));
+        let issued_end = self.log.state.view(|log| log.cursors().queue(cursor.as_str()).map(Queue::dead_letter_end));
         if issued_end.is_some_and(|issued_end| end > issued_end) {
             let cursor = counting_cursor(source.get(), unstored.number);
             return Err(format!("the cursor {cursor} of {} counts too many dead letters: delete it", unstored.log));

@@ -98,7 +98,7 @@ impl KeeperTask {
         if is_current && (has_queues || expected.wait_for(|expects_queues| *expects_queues).await.is_ok()) {
             Box::pin(join(self.tend(), self.store_dead_letters())).await;
         }
-        std::future::pending().await
+        std::future::pending::<()>().await;
     }
 
     /// Proposes an entry whenever a lock or a delay has ended, or the log can be trimmed.
