@@ -39,7 +39,7 @@ async fn accepted_job_is_never_delivered_again_while_leaders_are_killed() {
     let disturb = async {
         for log in ["jobs", "jobs.dead", "jobs"] {
             let before = confirmed.lock().len();
-            let has_gone_on = || confirmed.lock().len() >= (before + 100).min(JOBS as usize);
+            let has_gone_on = || confirmed.lock().len() as u64 >= JOBS.min(before as u64 + 100);
             eventually("jobs are finished", async || if has_gone_on() { Ok(()) } else { Err("too few".into()) }).await;
             cluster.leader_of(log).await.kill().start().serves().await;
         }
