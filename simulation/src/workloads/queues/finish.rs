@@ -100,7 +100,7 @@ impl<'a> Workload<'a> {
                 Some((of_queue, letter)) if of_queue == queue.name().as_str() => letters.push(letter),
                 Some(_) => {}
                 None => {
-                    self.report(Violation::new("dead-letters-have-a-cause", format!("{record:?} lacks its origin")))
+                    self.report(Violation::new("dead-letters-have-a-cause", format!("{record:?} lacks its origin")));
                 }
             }
         }
