@@ -20,7 +20,10 @@ impl Story {
 #[test]
 fn epoch_of_a_member_changes_only_with_its_own_topics() {
     let mut story = Story::default();
-    assert_eq!([story.share("a", 0, &[1]), story.share("b", 0, &[1]), story.share("a", 1, &[1])], [Ok(1), Ok(2), Ok(1)]);
+    assert_eq!(
+        [story.share("a", 0, &[1]), story.share("b", 0, &[1]), story.share("a", 1, &[1])],
+        [Ok(1), Ok(2), Ok(1)]
+    );
     // The client misses two answers in a row.
     assert_eq!([story.share("a", 1, &[1, 2]), story.share("a", 1, &[2])], [Ok(3), Ok(4)]);
     assert_eq!(story.share("a", 3, &[2]), Err(ConsumerRefusal::FencedEpoch.into()));
