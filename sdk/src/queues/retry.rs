@@ -15,8 +15,8 @@ use super::dead_letters::DeadLetters;
 use crate::cluster::Target;
 use crate::requests::decode;
 use crate::{
-    AppendError, Cursor, CursorCommit, DeadLetterError, LogDescription, LogError, Producer, ProducerConfig, QueueError,
-    ReadRecord,
+    AppendError, Cursor, CursorCommit, CursorDescription, DeadLetterError, LogDescription, LogError, Producer,
+    ProducerConfig, QueueError, ReadRecord,
 };
 
 /// Maximum size of an append with several jobs, in bytes.
@@ -49,7 +49,7 @@ pub(super) async fn send_back(
     mut letters: DeadLetters,
     limit: Option<u64>,
 ) -> Result<RetriedDeadLetters, DeadLetterError> {
-    let mut destination = Destination::open(queue, &letters).await?;
+    let mut destination = Destination::open(queue, letters.cursor.clone(), letters.retried.take(), letters.log).await?;
     let mut result = RetriedDeadLetters::default();
     let mut batch = Vec::new();
     let mut bytes = HEADER_BYTES;
@@ -80,17 +80,22 @@ pub(super) async fn send_back(
 }
 
 impl Destination {
-    async fn open(queue: &QueueAddress, letters: &DeadLetters) -> Result<Self, DeadLetterError> {
-        let cursor = letters.cursor.clone();
-        let mut position = letters.retried.as_ref().and_then(|retried| retried.position);
-        if letters.retried.as_ref().is_some_and(|retried| retried.of != Some(letters.log)) {
+    /// Prepares the appends to the log of `queue`. `retried` is the state of its `cursor`.
+    async fn open(
+        queue: &QueueAddress,
+        cursor: Cursor,
+        retried: Option<CursorDescription>,
+        dead_letter_log: LogId,
+    ) -> Result<Self, DeadLetterError> {
+        let mut position = retried.as_ref().and_then(|retried| retried.position);
+        if retried.is_some_and(|retried| retried.of != Some(dead_letter_log)) {
             // The position belongs to a former dead-letter log.
             cursor.delete().await?;
             position = None;
         }
         let producer = Producer::start(Arc::clone(&queue.cluster), queue.log_ref(), ProducerConfig::default());
         let batch_bytes = max_batch_bytes(queue).await?.min(MAX_BATCH_BYTES) as usize;
-        Ok(Self { producer, cursor, batch_bytes, dead_letter_log: letters.log, position })
+        Ok(Self { producer, cursor, batch_bytes, dead_letter_log, position })
     }
 
     /// Appends `jobs`, and moves the cursor to `end` with them.

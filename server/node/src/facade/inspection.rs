@@ -229,6 +229,11 @@ impl RaftNode {
         self.parts.catalog.view(look)
     }
 
+    /// A number that grows with each change of this node's copy of the catalog; 0 before it runs.
+    pub fn catalog_version(&self) -> u64 {
+        self.parts.catalog.view(Catalog::version).unwrap_or_default()
+    }
+
     /// This node's replica of the catalog; `None` before it runs.
     pub fn catalog_replica(&self) -> Option<Group<Catalog>> {
         self.parts.catalog.replica()

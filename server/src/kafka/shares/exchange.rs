@@ -172,7 +172,7 @@ impl<'a> Exchange<'a> {
     /// Creates and alters the queues that were not compared with the present catalog yet.
     async fn configure_queues(&mut self) {
         let directory = &self.call.directory;
-        let version = self.call.shared().node.view_catalog(|catalog| catalog.version()).unwrap_or_default();
+        let version = self.call.shared().node.catalog_version();
         let mut configurations = Vec::new();
         for (key, queue) in fetched_queues(self.session, &self.outcomes) {
             if !queue.is_configured_at(version) {

@@ -112,7 +112,7 @@ fn describe_partition(
     match &queues[&log] {
         Ok(Some(progress)) => describe::ResponsePartition {
             start_offset: progress.position.cast_signed(),
-            leader_epoch: call.shared().node.leader_epoch(log).map_or(NO_EPOCH, |epoch| epoch.get()),
+            leader_epoch: call.shared().node.leader_epoch(log).map_or(NO_EPOCH, quipu_state::LeaderEpoch::get),
             lag: progress.lag.cast_signed(),
             ..unread(Failure::default())
         },
