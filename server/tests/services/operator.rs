@@ -91,6 +91,7 @@ async fn reflection_lists_the_public_services_only() {
         "quipu.v1.Cursors",
         "quipu.v1.Operator",
         "quipu.v1.Placement",
+        "quipu.v1.Queues",
         "quipu.v1.ReaderGroups",
         "quipu.v1.Records",
         "quipu.v1.WriterSessions",

@@ -285,6 +285,8 @@ async fn offsets_are_reset_and_deleted_only_without_members() {
     assert_eq!(kafka.reset_share_offset(99).await, OK);
     assert_eq!(kafka.share_offsets().await, Ok(vec![(4, 0)]));
     assert_eq!(delete_group(&mut kafka).await, OK);
+    // The first fetch only notices that the queue is missing. The next one creates it.
+    assert_eq!(ann.fetch(1).await, []);
     assert_eq!(ann.fetch(1).await, [(0, 1)], "the queue has gone with its group");
 }
 
