@@ -7,7 +7,7 @@ use prost::Message as _;
 use quipu_formats::stored;
 use quipu_node::{ArchiveError, ImportedRecords, LogReader};
 use quipu_protocol::access::Action;
-use quipu_protocol::{LogId, LogPattern, Offset, Timestamp, UserName, v1};
+use quipu_protocol::{ClusterLevel, CursorName, LogId, LogName, LogPattern, Offset, Timestamp, UserName, v1};
 
 use super::directory::Directory;
 use super::log::Log;
@@ -91,7 +91,7 @@ pub(super) async fn import_cluster(
     super::check_length("state", request.state.len(), 0..=MAX_CLUSTER_BYTES)?;
     let state: stored::ImportCluster = decode_saved_state(permit, request.state)?;
     if !state.group_settings.is_empty() {
-        require_level(permit, "settings of groups", quipu_protocol::ClusterLevel::QUEUES).await?;
+        require_level(permit, "settings of groups", ClusterLevel::QUEUES).await?;
     }
     let created_at = Timestamp::new(request.created_at);
     permit.node().import_cluster(state, created_at).await.map_err(error_mapping::of_create_log)?;
@@ -202,12 +202,15 @@ pub(super) async fn import_log(
 ) -> Result<v1::ImportLogResponse, v1::Error> {
     super::check_length("state", request.encoded_len(), 0..=MAX_STATE_BYTES)?;
     let Restoring { log, restored_by, numbered_after } = Restoring::open(permit, request.log_id).await?;
-    let v1::ImportLogRequest { state, cursor_logs, omitted_cursors, owner, .. } = request;
-    let saved = decode_saved_state::<stored::LogState>(permit, state.clone())?;
+    let v1::ImportLogRequest { state, cursor_logs, omitted_cursors, owner, prefix, .. } = request;
+    let mut saved = decode_saved_state::<stored::LogState>(permit, state)?;
     let has_queues = saved.cursors.iter().any(|cursor| cursor.queue.is_some());
     if has_queues {
-        require_level(permit, "queues", quipu_protocol::ClusterLevel::QUEUES).await?;
+        require_level(permit, "queues", ClusterLevel::QUEUES).await?;
     }
+    rename_dead_letter_logs(&mut saved, &prefix)?;
+    drop_counts_of_dead_letters(&mut saved);
+    let state = saved.encode_to_vec().into();
     // Without queues the field stays empty, because a lower level does not have it.
     let user = if has_queues { log.user_name() } else { String::new() };
     if let Some(owner) = super::parse_optional::<UserName>("owner", &owner)? {
@@ -217,6 +220,27 @@ pub(super) async fn import_log(
     let outcome = log.replica()?.import(import).await.map_err(|error| log.refused(error))?;
     outcome.map_err(|reason| v1::Error::invalid_argument("state", reason))?;
     Ok(v1::ImportLogResponse {})
+}
+
+/// Puts `prefix` before the name of each queue's dead-letter log. Otherwise the copy of a queue would write to the
+/// dead-letter log of its original.
+fn rename_dead_letter_logs(saved: &mut stored::LogState, prefix: &str) -> Result<(), v1::Error> {
+    let configs = saved.cursors.iter_mut().filter_map(|cursor| cursor.queue.as_mut()?.config.as_mut());
+    for config in configs {
+        if let Some(original) = config.dead_letters_go_to()? {
+            let renamed: LogName = super::parse("prefix", &format!("{prefix}{original}"))?;
+            config.dead_letter_log = Some(renamed.to_string());
+        }
+    }
+    Ok(())
+}
+
+/// Leaves out the cursors in which a dead-letter log counts the letters of queues. They are named after ids of the former
+/// cluster. If a new log got such an id, its first dead letters would pass for stored ones.
+fn drop_counts_of_dead_letters(saved: &mut stored::LogState) {
+    let is_count =
+        |cursor: &stored::Cursor| cursor.name.starts_with(&format!("{}{}/", CursorName::DEAD_LETTERS, cursor.of));
+    saved.cursors.retain(|cursor| !is_count(cursor));
 }
 
 /// A log that is being restored from a backup.

@@ -7783,6 +7783,10 @@ pub struct ImportLogRequest {
     /// User against whose quota the log counts from now on. If it is empty, that stays the user who has created the log.
     #[prost(string, tag = "6")]
     pub owner: ::prost::alloc::string::String,
+    /// The text that the restore puts before the names of its logs. The log's queues get it before the names of their
+    /// dead-letter logs.
+    #[prost(string, tag = "7")]
+    pub prefix: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RestoredLog {

@@ -28,6 +28,8 @@ pub(super) struct Import<'a> {
     pub(super) log: LogRef<'a>,
     pub(super) saved: &'a SavedLog,
     pub(super) omissions: &'a Omissions,
+    /// The prefix of the names of all restored logs.
+    pub(super) prefix: &'a str,
 }
 
 impl Import<'_> {
@@ -84,6 +86,7 @@ impl Import<'_> {
             cursor_logs: cursor_logs.iter().filter_map(|id| restored.get(id)).copied().collect(),
             omitted_cursors: self.omissions.cursors.clone(),
             owner: state.owner.clone(),
+            prefix: self.prefix.to_owned(),
             ..Default::default()
         };
         BackupCalls::new(self.client).import_log(self.log, request).await?;

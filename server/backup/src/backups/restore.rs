@@ -58,7 +58,7 @@ impl Backups {
         self.verify_parts(&selection.manifest).await?;
         let restore = Restore::new(self, client, &selection, number);
         restore.create(&present).await?;
-        let closed = restore.fill().await?;
+        let closed = restore.fill(&options.prefix).await?;
         restore.set_group_offsets(&closed).await?;
         restore.open(&closed).await?;
         Ok(selection.plan())
@@ -208,7 +208,7 @@ impl<'a> Restore<'a> {
     }
 
     /// Fills the logs that are still closed, and returns them.
-    async fn fill(&self) -> Result<ClosedLogs, BackupError> {
+    async fn fill(&self, prefix: &str) -> Result<ClosedLogs, BackupError> {
         let listed = self.client.list_logs().await?;
         let mut logs: BTreeMap<String, LogSummary> =
             listed.into_iter().map(|log| (log.name.to_string(), log)).collect();
@@ -224,13 +224,19 @@ impl<'a> Restore<'a> {
 
         (self.backups.report)(Progress::Phase("restoring", size(self.manifest.parts())));
         let positions = stream::iter(0..self.manifest.logs.len());
-        let imports = positions.map(|position| self.fill_log(position, &logs, &restored));
+        let imports = positions.map(|position| self.fill_log(position, &logs, &restored, prefix));
         imports.buffer_unordered(AT_ONCE / 2).try_collect::<()>().await?;
         Ok(logs)
     }
 
     /// Fills the log at `position` in the manifest, if it is among the `closed` ones.
-    async fn fill_log(&self, position: usize, closed: &ClosedLogs, restored: &RestoredLogs) -> Result<(), BackupError> {
+    async fn fill_log(
+        &self,
+        position: usize,
+        closed: &ClosedLogs,
+        restored: &RestoredLogs,
+        prefix: &str,
+    ) -> Result<(), BackupError> {
         let saved = &self.manifest.logs[position];
         let Some(log) = closed.get(&saved.name) else { return Ok(()) };
         let import = Import {
@@ -239,6 +245,7 @@ impl<'a> Restore<'a> {
             log: LogRef::new(&log.name, log.id),
             saved,
             omissions: &self.selection.omissions[&saved.id],
+            prefix,
         };
         import.run(restored).await.map_err(|error| error.of_log(&log.name))
     }

@@ -1,5 +1,6 @@
 //! Work queues: their promises with the SDK, and their commands.
 
+mod backups;
 mod commands;
 mod monitoring;
 mod permissions;

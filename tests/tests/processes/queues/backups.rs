@@ -1,0 +1,61 @@
+//! Queues in backups.
+
+use std::time::Duration;
+
+use quipu_sdk::{QueueConfig, QueueName};
+use quipu_tests::{Cluster, within};
+
+use super::{add_jobs, create_queue, dead_letters, next, until, value, worker};
+
+const HOUR: Duration = Duration::from_secs(3_600);
+
+/// Backs up a queue with an accepted job, a dead letter and a locked job. Returns the directory of the backup.
+async fn back_up_a_queue(cluster: &Cluster) -> tempfile::TempDir {
+    cluster.create("jobs").await;
+    let queue = create_queue(cluster, "jobs", QueueConfig::default().lock(HOUR)).await;
+    add_jobs(cluster, &queue, ["accepted", "rejected", "locked"]).await;
+    let worker = worker(&queue, 1);
+    within(next(&worker).await.accept()).await.expect("is confirmed");
+    within(next(&worker).await.reject("")).await.expect("is confirmed");
+    let _locked = next(&worker).await;
+    until(&queue, "the dead letter is stored", |queue| queue.unstored_dead_letters == 0).await;
+
+    let store = tempfile::tempdir().expect("a directory");
+    cluster.quipu(["backup", "create", "--store", path(&store)]).succeeds().await;
+    store
+}
+
+fn path(store: &tempfile::TempDir) -> &str {
+    store.path().to_str().expect("a text")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copy_of_a_queue_goes_on_with_the_unfinished_jobs_and_has_its_own_dead_letters() {
+    let cluster = Cluster::start(1).await;
+    let store = back_up_a_queue(&cluster).await;
+    cluster.quipu(["restore", "--store", path(&store), "--prefix", "drill."]).succeeds().await;
+
+    let copy = cluster.client().queue(&"drill.jobs".parse().expect("a name"), &QueueName::default());
+    let job = next(&worker(&copy, 1)).await;
+    assert_eq!((value(&job).as_str(), job.attempt()), ("locked", 1));
+    within(job.reject("")).await.expect("is confirmed");
+    assert_eq!(dead_letters(&cluster, &copy).await.len(), 2);
+    cluster.quipu(["read", "drill.jobs.dead"]).succeeds().await.prints("rejected\nlocked\n");
+    cluster.quipu(["read", "jobs.dead"]).succeeds().await.prints("rejected\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restored_dead_letter_log_takes_the_letters_of_a_new_log_with_the_id_of_the_former_one() {
+    let former = Cluster::start(1).await;
+    let store = back_up_a_queue(&former).await;
+    let cluster = Cluster::start(1).await;
+    cluster.create("jobs").await;
+    assert_eq!(cluster.describe("jobs").await.log.id, former.describe("jobs").await.log.id);
+    cluster.quipu(["restore", "--store", path(&store), "jobs.dead"]).succeeds().await;
+
+    let queue = create_queue(&cluster, "jobs", QueueConfig::default()).await;
+    add_jobs(&cluster, &queue, ["new"]).await;
+    within(next(&worker(&queue, 1)).await.reject("")).await.expect("is confirmed");
+    let letters = dead_letters(&cluster, &queue).await;
+    assert!(letters.iter().map(|letter| &letter["value"]).eq(["rejected", "new"]), "{letters:?}");
+}
