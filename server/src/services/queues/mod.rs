@@ -63,6 +63,7 @@ pub(super) async fn alter_queue(
     let name = checked_name(permit, &request.queue, Action::AlterConfigs).await?;
     let alteration = request.change.unwrap_or_default();
     alteration.check()?;
+    check_would_last(&name, &alteration)?;
     let log = Log::open(permit, request.log_id).await?;
     authorize_as_owner(permit, &log, &name).await?.ok_or_else(|| unknown(&name))?;
     authorize_trim(permit, &alteration).await?;
@@ -109,6 +110,22 @@ async fn checked_name(permit: &Permit, name: &str, action: Action) -> Result<Que
         permit.for_need(Need::ConsumerGroup(action, group)).await?;
     }
     Ok(name)
+}
+
+/// Refuses an `alteration` that the settings of a share group would undo at its next fetch. Two alterations have a lasting
+/// effect even then: that a released hold begins again, and that the unstored dead letters are discarded.
+fn check_would_last(name: &QueueName, alteration: &v1::QueueConfig) -> Result<(), v1::Error> {
+    let Some(group) = name.share_group() else { return Ok(()) };
+    let lasting = v1::QueueConfig {
+        hold: alteration.hold.filter(|holds| *holds),
+        dead_letter_log: alteration.dead_letter_log.clone().filter(String::is_empty),
+        ..v1::QueueConfig::default()
+    };
+    if *alteration == lasting {
+        return Ok(());
+    }
+    let remedy = format!("kafka-configs.sh --alter --entity-type groups --entity-name {group}");
+    Err(v1::Error::invalid_argument("queue", format!("{name} has the settings of its share group: run `{remedy}`")))
 }
 
 /// Checks that the caller may change the queue `name`. Returns `None` if there is no such queue.

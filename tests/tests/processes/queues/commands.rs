@@ -118,3 +118,12 @@ async fn queue_is_altered_moved_and_deleted_only_as_confirmed() {
     cluster.quipu(["queue", "delete", "jobs", "--yes"]).succeeds().await.prints("deleted the queue of jobs\n");
     cluster.quipu(["queue", "delete", "jobs"]).succeeds().await.prints("the queue of jobs does not exist\n");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn queue_of_a_share_group_refuses_settings_that_the_group_would_undo() {
+    let cluster = Cluster::start(1).await;
+    cluster.quipu(["queue", "create", "jobs", "--queue", "share/senders"]).succeeds().await;
+    let alter = |flag, value| cluster.quipu(["queue", "alter", "jobs", "--queue", "share/senders", flag, value]);
+    alter("--lock", "1m").is_refused().await.mentions("--entity-type groups --entity-name senders");
+    alter("--hold", "on").succeeds().await;
+}
