@@ -4,8 +4,9 @@
 //!
 //! 1. **Configure.** Missing queues are created, and the others follow the group's settings.
 //! 2. **Wait** until some partitions offer jobs. A request with acknowledgements does not wait the first time.
-//! 3. **Plan.** The request's limits are divided among these partitions, and memory is reserved for the records.
+//! 3. **Plan.** The request's limits are divided among these partitions.
 //! 4. **Step.** Each partition with acknowledgements or an offer gets one entry. All partitions do that concurrently.
+//!    Memory for the records is reserved only once an entry is committed, so that a log without a majority takes none.
 //!
 //! So a busy member costs one entry for each request and partition, and a waiting one costs none.
 
@@ -22,12 +23,14 @@ use quipu_protocol::access::Action;
 use quipu_protocol::queues::MAX_JOBS;
 use quipu_protocol::v1::Acknowledgement;
 use quipu_state::Delivered;
+use tokio::sync::OnceCell;
 
 use super::session::{PartitionKey, Session};
 use super::{acknowledgements, batches};
 use crate::kafka::call::{ByPartition, Call, TopicKey};
 use crate::kafka::failure::Failure;
 use crate::kafka::fetch::Memory;
+use crate::services::read_buffers::Buffer;
 use crate::services::{Offer, ShareQueue, ShareStep};
 
 /// Maximum number of partitions with records in one response. Each may exceed its part of the size limit by one record.
@@ -95,7 +98,7 @@ impl<'a> Exchange<'a> {
                 steps.insert(*key, ShareStep { releases_rest: true, ..ShareStep::default() });
             }
         }
-        self.take_steps(steps).await;
+        self.take_steps(steps, 0).await;
         self.outcomes
     }
 
@@ -114,9 +117,7 @@ impl<'a> Exchange<'a> {
             let wait = if acknowledges { Duration::ZERO } else { deadline.saturating_sub(clock.monotonic()) };
             let offers = self.wait_for_offers(limits.max_records, wait).await;
 
-            let steps = plan(&offers, limits);
-            let reserved = if steps.is_empty() { None } else { Some(buffers.reserve(limits.max_bytes).await) };
-            let bytes = self.take_steps(steps).await;
+            let (bytes, reserved) = self.take_steps(plan(&offers, limits), limits.max_bytes).await;
             drop(offers);
             if bytes > 0 {
                 let buffer = match reserved.and_then(|reserved| buffers.resize(reserved, bytes)) {
@@ -230,16 +231,24 @@ impl<'a> Exchange<'a> {
         offers
     }
 
-    /// Takes `steps` together with the pending acknowledgements. Returns the size of the acquired records.
-    async fn take_steps(&mut self, mut steps: BTreeMap<PartitionKey, ShareStep>) -> u64 {
+    /// Takes `steps` together with the pending acknowledgements. Returns the size of the acquired records, and the
+    /// `max_bytes` of memory that were reserved for them.
+    async fn take_steps(
+        &mut self,
+        mut steps: BTreeMap<PartitionKey, ShareStep>,
+        max_bytes: u64,
+    ) -> (u64, Option<Buffer>) {
         for (key, acknowledgements) in std::mem::take(&mut self.pending) {
             steps.entry(key).or_default().acknowledgements = acknowledgements;
         }
+        let buffers = &self.call.shared().read_buffers;
+        let reserved = OnceCell::new();
         let mut running = Vec::new();
         for (key, partition) in &mut self.session.partitions {
             if let Some(step) = steps.remove(key) {
                 let queue = partition.queue.as_mut().expect("a partition that could not be opened has no step");
-                running.push(async move { (*key, take_step(queue, step).await) });
+                let memory = reserved.get_or_init(|| buffers.reserve(max_bytes)).map(|_| ());
+                running.push(take_step(queue, step, memory).map(|taken| (*key, taken)));
             }
         }
         assert!(steps.is_empty(), "{} partitions have a step, and are not in the session", steps.len());
@@ -257,7 +266,7 @@ impl<'a> Exchange<'a> {
                 ..taken
             };
         }
-        bytes
+        (bytes, reserved.into_inner())
     }
 }
 
@@ -296,11 +305,11 @@ fn plan(offers: &[(PartitionKey, Offer)], limits: Limits) -> BTreeMap<PartitionK
     steps
 }
 
-async fn take_step(queue: &mut ShareQueue, step: ShareStep) -> Outcome {
+async fn take_step(queue: &mut ShareQueue, step: ShareStep, memory: impl Future<Output = ()>) -> Outcome {
     let fetches = step.max_jobs > 0;
     let acknowledges = !step.acknowledgements.is_empty();
     let may_be_finished = acknowledgements::may_be_finished(&step.acknowledgements);
-    match queue.step(step).await {
+    match queue.step(step, memory).await {
         Ok(Delivered { outcomes, jobs, .. }) => {
             let leader_epoch = queue.leader_epoch().map_or(0, |epoch| epoch.get().unsigned_abs());
             Outcome {

@@ -113,7 +113,7 @@ impl Sessions {
             for partition in session.partitions.into_values() {
                 if let Some(mut queue) = partition.queue.filter(ShareQueue::may_have_locks) {
                     let release = ShareStep { releases_rest: true, ..ShareStep::default() };
-                    releases.push(async move { queue.step(release).await.is_ok() });
+                    releases.push(async move { queue.step(release, std::future::ready(())).await.is_ok() });
                 }
             }
         }

@@ -157,11 +157,15 @@ impl ShareQueue {
         Ok(Offer { jobs, _claim: claim })
     }
 
-    /// Applies a step with one entry of the log.
+    /// Applies a step with one entry of the log. If that locks jobs, awaits `memory` before it reads them.
     ///
     /// # Errors
     /// The acknowledgements are not applied, unless the error says that the outcome is unknown.
-    pub(crate) async fn step(&mut self, step: ShareStep) -> Result<Delivered, v1::Error> {
+    pub(crate) async fn step(
+        &mut self,
+        step: ShareStep,
+        memory: impl Future<Output = ()>,
+    ) -> Result<Delivered, v1::Error> {
         let ShareStep { acknowledgements, releases_rest, max_jobs, max_bytes } = step;
         let ending = acknowledgements.iter().filter(|answer| answer.verdict() != Verdict::Renew);
         let ended_locks: u64 = ending.map(|answer| u64::from(answer.following) + 1).sum();
@@ -180,7 +184,7 @@ impl ShareQueue {
         let locks_before = self.locks;
         self.locks += u64::from(max_jobs);
         let target = Target { partition: &self.partition, group: &self.group };
-        let worked = Box::pin(target.work(work, max_bytes)).await;
+        let worked = Box::pin(target.work(work, max_bytes, memory)).await;
         let delivered = self.noting_failure(worked)?;
         let is_applied = delivered.outcomes.iter().all(|outcome| *outcome == AcknowledgementOutcome::Applied);
         let kept = if is_applied { locks_before.saturating_sub(ended_locks) } else { locks_before };
@@ -281,11 +285,22 @@ impl Target<'_> {
         Ok(Some(At::Offset(found.map_or(end, |(offset, _)| offset).get())))
     }
 
-    async fn work(&self, work: stored::QueueWork, max_bytes: u64) -> Result<Delivered, v1::Error> {
+    async fn work(
+        &self,
+        work: stored::QueueWork,
+        max_bytes: u64,
+        memory: impl Future<Output = ()>,
+    ) -> Result<Delivered, v1::Error> {
         let _busy = self.partition.permit().shared().active_requests.token();
         let log = self.open().await?;
         let queue = &self.group.queue;
-        let delivered = log.replica()?.work(queue, work, &log.user_name(), in_memory(max_bytes)).await;
+        let (replica, user) = (log.replica()?, log.user_name());
+        let applied =
+            replica.apply_step(queue, work, &user).await.map_err(|error| log.refused_by_queue(queue, error))?;
+        if applied.has_locks() {
+            memory.await;
+        }
+        let delivered = replica.deliver(queue, applied, &user, in_memory(max_bytes)).await;
         delivered.map_err(|error| log.refused_by_queue(queue, error))
     }
 

@@ -86,28 +86,15 @@ impl LogReplica {
         self.inner.keeper.expect_queues();
         match self.inner.queues.run(queue.cursor().as_str(), action, user).await? {
             QueueAnswer::Done { changed } => Ok(changed),
-            QueueAnswer::Worked(_) => unreachable!("a worker's step is passed to `work`"),
+            QueueAnswer::Worked(_) => unreachable!("a worker's step is passed to `apply_step`"),
         }
     }
 
-    /// Applies a step of a worker of `user`. The jobs have at most `max_bytes`, unless the first one is larger.
+    /// Applies a step of a worker of `user`, and reads nothing. The caller can so reserve memory for the jobs afterwards,
+    /// instead of keeping it while the entry is committed.
     ///
     /// # Errors
-    /// After an unknown outcome, the same step may be repeated. Once acknowledgements are applied, the call succeeds even
-    /// if no jobs can be read.
-    pub async fn work(
-        &self,
-        queue: &QueueName,
-        work: stored::QueueWork,
-        user: &str,
-        max_bytes: usize,
-    ) -> Result<Delivered, QueueError> {
-        let applied = self.apply_step(queue, work, user).await?;
-        self.deliver(queue, applied, user, max_bytes).await
-    }
-
-    /// The first part of [`work`](Self::work): applies the step, and reads nothing. A caller that reserves memory for the
-    /// jobs can do that afterwards, instead of keeping it while the entry is committed.
+    /// After an unknown outcome, the same step may be repeated.
     pub async fn apply_step(
         &self,
         queue: &QueueName,
@@ -120,7 +107,10 @@ impl LogReplica {
         Ok(AppliedStep { holder, max_jobs, worked })
     }
 
-    /// The second part of [`work`](Self::work): reads the jobs that a step has locked.
+    /// Reads the jobs that a step has locked. They have at most `max_bytes`, unless the first one is larger.
+    ///
+    /// # Errors
+    /// If no job can be read, and the step had no acknowledgements whose outcomes the worker needs.
     pub async fn deliver(
         &self,
         queue: &QueueName,
