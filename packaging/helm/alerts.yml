@@ -112,7 +112,7 @@ groups:
       # The excluded resources are full under normal load.
       - alert: QuipuLimitAlmostReached
         expr: >-
-          quipu_resource_used{resource!~"tail_cache_bytes|entries_in_flight|producers|withheld_bytes|append_stream_.*"}
+          quipu_resource_used{resource!~".*_cache_bytes|entries_in_flight|producers|withheld_bytes|append_stream_.*"}
           / quipu_resource_limit > 0.9
         for: 5m
         labels: { severity: warning }
@@ -159,6 +159,21 @@ groups:
         annotations:
           summary: "The reader {{ $labels.cursor }} of {{ $labels.log }} falls ever further behind"
           runbook: docs/operate/alerts/clients.md#quipureaderbehind
+      - alert: QuipuJobsWaiting
+        expr: >-
+          max by (log, queue) (quipu_queue_oldest_job_seconds) > 3600
+          and max by (log, queue) (quipu_queue_jobs{stage=~"waiting|dead"}) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The queue {{ $labels.queue }} of {{ $labels.log }} has not finished a job of more than an hour ago"
+          runbook: docs/operate/alerts/queues.md#quipujobswaiting
+      - alert: QuipuDeadLetters
+        expr: increase(quipu_queue_dead_letters_total[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "Jobs in the queue {{ $labels.queue }} of {{ $labels.log }} have failed for good"
+          runbook: docs/operate/alerts/queues.md#quipudeadletters
       - alert: QuipuChunksMissing
         expr: quipu_chunks_missing > 0 and rate(quipu_chunks_fetched_bytes_total[10m]) == 0
         for: 1h

@@ -51,6 +51,7 @@ impl RaftNode {
         gauges.push(self.parts.chunk_replication.chunks().served_calls());
         gauges.extend(self.parts.replicas.gauges());
         gauges.push(self.parts.couriers.transactions.gauge());
+        gauges.push(self.parts.context.config().log.job_pages.footprint());
         gauges
     }
 

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use quipu_protocol::Offset;
 use quipu_protocol::batch::{self, BatchError, BatchHeader, BatchKind, Header, PlacedBatch, Record, placeholder};
 use quipu_protocol::environment::Spawn;
+use quipu_raft::gauge::Gauge;
 use quipu_storage::journal::ReplicaKey;
 
 use super::{LogView, ReadError};
@@ -169,8 +170,8 @@ impl JobPages {
     }
 
     /// Size of the cached pages, and its limit, in bytes.
-    pub fn footprint(&self) -> (usize, usize) {
-        (self.0.cache.lock().bytes, self.0.max_bytes)
+    pub fn footprint(&self) -> Gauge {
+        Gauge { name: "job-cache-bytes", value: self.0.cache.lock().bytes as u64, bound: self.0.max_bytes as u64 }
     }
 }
 

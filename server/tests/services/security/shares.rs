@@ -62,7 +62,7 @@ const LIMITS: [(&str, Share); 16] = [
     (
         "staged-bytes tail-cache-bytes sorting-bytes waiting-client-reads read-ahead-readers read-buffer-bytes \
          wake-ups-by-request connections-before-login read-ahead-partitions transaction-steps frame-cache-bytes \
-         expected-readers",
+         expected-readers job-cache-bytes",
         Share::Queue,
     ),
     (
