@@ -168,6 +168,12 @@ groups:
         annotations:
           summary: "The queue {{ $labels.queue }} of {{ $labels.log }} has not finished a job of more than an hour ago"
           runbook: docs/operate/alerts/queues.md#quipujobswaiting
+      - alert: QuipuJobsLost
+        expr: increase(quipu_queue_trimmed_jobs_total[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "Jobs were deleted from {{ $labels.log }} before its queue {{ $labels.queue }} had finished them"
+          runbook: docs/operate/alerts/queues.md#quipujobslost
       - alert: QuipuDeadLetters
         expr: increase(quipu_queue_dead_letters_total[1h]) > 0
         labels: { severity: warning }

@@ -144,7 +144,7 @@ pub use placement::{DiskLoss, Placement, PlacementDescription, StopCheck};
 pub use producer::{Append, Delivery, Producer, TopicProducer};
 pub use queues::{
     Confirmation, DeadLetter, DeadLetters, Job, Queue, QueueConfig, QueueDescription, QueueStart, QueueTotals,
-    RetriedDeadLetters, Worker, WorkerConfig,
+    RetriedDeadLetters, RetryOptions, Worker, WorkerConfig,
 };
 pub use quotas::Quotas;
 pub use reader::{ReadRecord, Reader};

@@ -101,6 +101,12 @@ impl CursorName {
 
     /// Prefix of the cursors in which a dead-letter log counts the dead letters of each queue.
     pub const DEAD_LETTERS: &str = "dead-letters/";
+
+    /// Returns true if the cursor `name` counts the dead letters of a queue. Its prefix is then followed by two numbers.
+    pub fn counts_dead_letters(name: &str) -> bool {
+        let numbers = name.strip_prefix(Self::DEAD_LETTERS).and_then(|numbers| numbers.split_once('/'));
+        numbers.is_some_and(|(log, queue)| log.parse::<u64>().is_ok() && queue.parse::<u64>().is_ok())
+    }
 }
 
 name! {

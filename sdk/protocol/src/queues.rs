@@ -5,7 +5,8 @@
 use std::fmt::{self, Display};
 use std::ops::RangeInclusive;
 
-use crate::{LogName, v1};
+use crate::batch::{Header, Record};
+use crate::{LogId, LogName, QueueName, v1};
 
 /// Range of the time for which a job is locked, in ms.
 pub const LOCK_MS: RangeInclusive<u64> = 100..=12 * 60 * 60 * 1_000;
@@ -25,6 +26,9 @@ pub const MAX_DELAY_MS: u64 = 7 * 24 * 60 * 60 * 1_000;
 /// Maximum size of the reason that a worker gives for a failure, in bytes.
 pub const MAX_REASON_BYTES: usize = 200;
 
+/// Metadata of a queue's [retry cursor](crate::QueueName::retry_cursor) if its last commit has left no dead letter behind.
+pub const RETRIED_ALL: &str = "all";
+
 /// Names of the headers that queues add to records. Numbers are written in decimal digits.
 pub mod headers {
     /// Prefix of all headers that describe a dead letter.
@@ -33,6 +37,8 @@ pub mod headers {
     pub const LOG: &str = "quipu.dead-letter.log";
     /// Name of the queue.
     pub const QUEUE: &str = "quipu.dead-letter.queue";
+    /// Id of the queue, in decimal digits.
+    pub const QUEUE_ID: &str = "quipu.dead-letter.queue-id";
     /// Offset of the job in its log.
     pub const OFFSET: &str = "quipu.dead-letter.offset";
     /// Timestamp of the job, in ms since 1970. It is missing if the job's record could not be read.
@@ -43,8 +49,41 @@ pub mod headers {
     pub const CAUSE: &str = "quipu.dead-letter.cause";
     /// The worker's text. It is missing if there was none.
     pub const REASON: &str = "quipu.dead-letter.reason";
-    /// Name of the only queue that delivers a record. A dead letter that is sent back has it.
+    /// Prefix of the further headers that the dead letters of a share group have (KIP-1191).
+    pub const KAFKA_DEAD_LETTER: &str = "__dlq.errors.";
+    /// The only queue of a log that delivers a record: the log's id, a colon, and the queue's name. A dead letter that is sent
+    /// back has it. It means nothing in any other log, to which a program may have copied it.
     pub const ONLY_QUEUE: &str = "quipu.only-queue";
+
+    /// Returns true if the header `key` tells of the past of a job, and is no part of its content.
+    pub fn is_added_by_queues(key: &str) -> bool {
+        key.starts_with(DEAD_LETTER) || key.starts_with(KAFKA_DEAD_LETTER) || key == ONLY_QUEUE
+    }
+}
+
+/// A queue of a log, as the header [`ONLY_QUEUE`](headers::ONLY_QUEUE) names it.
+#[derive(Clone, Copy, Debug)]
+pub struct Addressee<'a> {
+    /// Id of the log.
+    pub log: LogId,
+    /// Name of the queue.
+    pub queue: &'a QueueName,
+}
+
+impl Addressee<'_> {
+    /// Returns the header that makes the other queues of the log skip a record.
+    pub fn to_header(self) -> Header {
+        let value = format!("{}:{}", self.log.get(), self.queue);
+        Header { key: headers::ONLY_QUEUE.to_owned(), value: Some(value.into()) }
+    }
+
+    /// Returns true unless `record` is addressed to another queue of the same log.
+    pub fn gets(self, record: &Record) -> bool {
+        let header = record.headers.iter().find(|header| header.key == headers::ONLY_QUEUE);
+        let value = header.and_then(|header| str::from_utf8(header.value.as_deref()?).ok());
+        let Some((log, queue)) = value.and_then(|value| value.split_once(':')) else { return true };
+        log.parse() != Ok(self.log.get()) || queue == self.queue.as_str()
+    }
 }
 
 impl v1::QueueConfig {

@@ -38,7 +38,7 @@ operation_error! {
             level: ClusterLevel,
         },
         /// The job's lock had ended, so that the acknowledgement has changed nothing. Another worker may get the job, or
-        /// has got it.
+        /// has got it. If the acknowledgement had to be repeated after a failure, its first attempt may have succeeded.
         #[error("the lock of the job at offset {offset} has ended: renew it in time, or raise the queue's lock time")]
         LockLost {
             /// The job's offset.
@@ -75,10 +75,45 @@ pub enum DeadLetterError {
     /// The queue discards its dead letters.
     #[error("the queue has no dead-letter log")]
     NoDeadLetterLog,
+    /// The last dead letters were sent back from another log, or from the original of a restored one. So it is unknown which
+    /// of this log's letters are new: see [`RetryOptions::from`](crate::RetryOptions#structfield.from).
+    #[error(
+        "dead letters were last sent back from another log, up to its offset {position}. If the dead-letter log is a \
+         restored copy of that, go on with `--from {position}`. If none of its letters was sent back, use `--from 0`"
+    )]
+    OtherDeadLetterLog {
+        /// The offset in the other log before which the letters were sent back.
+        position: Offset,
+    },
+    /// The queue's log compacts its keys, so that an old job would replace the newer record of its key.
+    #[error(
+        "{log} compacts its keys, so an old job would replace a newer record: read the dead letters, and append those \
+         that still apply"
+    )]
+    CompactedLog {
+        /// The queue's log.
+        log: LogName,
+    },
+    /// A dead letter is too large for the queue's log. The letters before it were sent back.
+    #[error(
+        "after {retried} others, dead letter {letter} needs a batch of {bytes} bytes: run `quipu log alter {log} \
+         --max-batch-bytes {bytes}`, or skip it with `--from {}`",
+        letter.next()
+    )]
+    TooLarge {
+        /// The queue's log.
+        log: LogName,
+        /// Offset of the letter in the dead-letter log.
+        letter: Offset,
+        /// Size of a batch with its job.
+        bytes: usize,
+        /// Number of the letters that the call has sent back.
+        retried: u64,
+    },
     /// The queue or one of the two logs cannot be described.
     #[error(transparent)]
     Queue(#[from] QueueError),
-    /// The cursor that says which dead letters were sent back cannot be read.
+    /// The cursor that says which dead letters were sent back cannot be read or moved.
     #[error(transparent)]
     Cursor(#[from] CursorError),
     /// The dead-letter log cannot be read.
@@ -93,7 +128,10 @@ impl DeadLetterError {
     /// True if the same call may succeed later. Repeating it is safe.
     pub fn is_retryable(&self) -> bool {
         match self {
-            Self::NoDeadLetterLog => false,
+            Self::NoDeadLetterLog
+            | Self::OtherDeadLetterLog { .. }
+            | Self::CompactedLog { .. }
+            | Self::TooLarge { .. } => false,
             Self::Queue(error) => error.is_retryable(),
             Self::Cursor(error) => error.is_retryable(),
             Self::Read(error) => error.is_retryable(),
@@ -103,6 +141,13 @@ impl DeadLetterError {
 
     /// True if it is certain that no dead letter was sent back.
     pub const fn has_no_side_effects(&self) -> bool {
-        matches!(self, Self::NoDeadLetterLog | Self::Queue(_) | Self::Cursor(_))
+        matches!(
+            self,
+            Self::NoDeadLetterLog
+                | Self::OtherDeadLetterLog { .. }
+                | Self::CompactedLog { .. }
+                | Self::TooLarge { retried: 0, .. }
+                | Self::Queue(_)
+        )
     }
 }

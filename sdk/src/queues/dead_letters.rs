@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use quipu_protocol::queues::headers;
-use quipu_protocol::{LogId, LogName, Offset};
+use quipu_protocol::{LogId, Offset};
 
 use super::address::QueueAddress;
 use crate::cluster::Target;
 use crate::requests::offsets;
 use crate::{
-    Consistency, Cursor, CursorDescription, DeadLetterError, LogError, LogRef, QueueError, ReadFrom, ReadRecord,
-    Reader, ReaderConfig,
+    Consistency, Cursor, CursorDescription, DeadLetterError, LogError, LogRef, QueueDescription, QueueError, ReadFrom,
+    ReadRecord, Reader, ReaderConfig,
 };
 
 /// A job that has failed for good.
@@ -33,10 +33,16 @@ pub struct DeadLetter {
 
 /// The dead letters of one queue, oldest first; see [`Queue::dead_letters`](crate::Queue::dead_letters).
 #[derive(derive_more::Debug)]
-#[debug("DeadLetters {{ queue: {queue:?}, .. }}")]
+#[debug("DeadLetters {{ queue_id: {queue_id}, .. }}")]
 pub struct DeadLetters {
-    queue: QueueAddress,
+    /// Id of the queue, as its dead letters have it.
+    queue_id: String,
     reader: Reader,
+    pub(super) progress: RetryProgress,
+}
+
+/// Says which dead letters of a queue were sent back.
+pub(super) struct RetryProgress {
     /// Id of the dead-letter log.
     pub(super) log: LogId,
     /// The cursor in the queue's log that says up to where dead letters were sent back.
@@ -46,8 +52,13 @@ pub struct DeadLetters {
 }
 
 impl DeadLetters {
-    /// Begins to read the dead letters of `queue` in the log `name`.
-    pub(super) async fn open(queue: &QueueAddress, name: &LogName) -> Result<Self, DeadLetterError> {
+    /// Begins to read the dead letters of `queue`, but none before the offset `from` of their log.
+    pub(super) async fn open(
+        queue: &QueueAddress,
+        description: QueueDescription,
+        from: Option<Offset>,
+    ) -> Result<Self, DeadLetterError> {
+        let name = &description.dead_letter_log.ok_or(DeadLetterError::NoDeadLetterLog)?;
         let cluster = &queue.cluster;
         let found = offsets(cluster, Target::Leader(name.clone()), name, 0, Consistency::Linearizable).await;
         let found = found.map_err(|error| QueueError::from(LogError::of(name, error)))?;
@@ -56,13 +67,13 @@ impl DeadLetters {
         let retried = cursor.get().await?;
         // The position may belong to a former dead-letter log.
         let position = retried.as_ref().filter(|retried| retried.of == Some(log)).and_then(|retried| retried.position);
-        let from = match position {
+        let from = match position.max(from) {
             Some(position) if position > found.range.start() => ReadFrom::Offset(position),
             _ => ReadFrom::Start,
         };
         let config = ReaderConfig::default().from(from).follow(false);
         let reader = Reader::new(Arc::clone(cluster), LogRef::new(name, log), config);
-        Ok(Self { queue: queue.clone(), reader, log, cursor, retried })
+        Ok(Self { queue_id: description.id.to_string(), reader, progress: RetryProgress { log, cursor, retried } })
     }
 
     /// Returns the next dead letter; `None` after the last one that was stored before the first call.
@@ -75,13 +86,14 @@ impl DeadLetters {
         Ok(None)
     }
 
-    /// Returns `None` unless `record` is a dead letter of this queue. Several queues may share a dead-letter log.
+    /// Returns `None` unless `record` is a dead letter of this queue. Several queues may share a dead-letter log. Names do not
+    /// tell them apart: a later queue can have the same ones, and a restore can change them.
     fn decode(&self, record: ReadRecord) -> Option<DeadLetter> {
         let header = |key: &str| {
             let header = record.headers.iter().find(|header| header.key == key)?;
             str::from_utf8(header.value.as_deref()?).ok()
         };
-        if header(headers::LOG)? != self.queue.log.as_str() || header(headers::QUEUE)? != self.queue.name.as_str() {
+        if header(headers::QUEUE_ID)? != self.queue_id {
             return None;
         }
         Some(DeadLetter {

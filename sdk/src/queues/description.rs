@@ -111,6 +111,9 @@ impl QueueStart {
 pub struct QueueDescription {
     /// Its name.
     pub name: QueueName,
+    /// A random number, which its dead letters carry. A later queue of the same name has another one, and a restored queue
+    /// has that of its original.
+    pub id: u64,
     /// User that has created it; `None` without access control, and after a restore.
     pub owner: Option<UserName>,
     /// See [`QueueConfig::lock`](QueueConfig#structfield.lock).
@@ -138,7 +141,7 @@ pub struct QueueDescription {
     pub unstored_dead_letters: u64,
     /// Reason why the last attempt to store them has failed, if it has.
     pub dead_letter_problem: Option<String>,
-    /// Time since the last job has become a dead letter; `None` if there is none, or if dead letters were sent back since.
+    /// Time since the last job has become a dead letter; `None` if there is none, or if all were sent back since.
     pub dead_letter_age: Option<Duration>,
     /// Number of workers that have a lock.
     pub workers: u64,
@@ -183,6 +186,7 @@ impl TryFromMessage<v1::QueueDescription> for QueueDescription {
             queue.totals.unwrap_or_default();
         Ok(Self {
             name: queue.name.parse()?,
+            id: queue.id,
             owner: non_empty(queue.owner).map(|owner| owner.parse()).transpose()?,
             lock: Duration::from_millis(config.lock_ms()),
             max_attempts: config.max_attempts(),

@@ -111,23 +111,29 @@ impl Driver {
     }
 
     /// Sends acknowledgements, adds the new jobs to the state, and confirms each acknowledgement.
-    async fn acknowledge(&self, call: Acknowledging) {
+    async fn acknowledge(&self, mut call: Acknowledging) {
+        let sent_at = self.queue.cluster.now();
         let mut acknowledged = self.send_acknowledge(&call).await;
         let mut state = self.shared.state.lock();
         if let Some(request) = call.jobs {
             let jobs = acknowledged.as_mut().ok().and_then(|acknowledged| acknowledged.response.jobs.take());
             state.end_request(request, jobs.unwrap_or_default(), self.queue.cluster.now());
         }
+        if matches!(acknowledged, Err(QueueError::Request(RequestError::Unavailable { .. }))) {
+            call.answers = state.repeat(call.answers, self.queue.cluster.now().saturating_sub(sent_at));
+        }
         state.end_acknowledging(acknowledged.as_ref().err().cloned());
         drop(state);
         self.shared.for_program.notify_waiters();
 
-        for (position, Answer { acknowledgement, confirm }) in call.answers.into_iter().enumerate() {
+        for (position, Answer { acknowledgement, confirm, is_repeated: was_sent, .. }) in
+            call.answers.into_iter().enumerate()
+        {
             let Some(confirm) = confirm else { continue };
             let result = match &acknowledged {
                 Ok(Acknowledged { response, is_repeated }) => {
                     let outcome = Outcome::try_from(response.outcomes[position]).unwrap_or_default();
-                    result_of(&acknowledgement, outcome, *is_repeated)
+                    result_of(&acknowledgement, outcome, *is_repeated || was_sent)
                 }
                 Err(error) => Err(error.clone()),
             };

@@ -22,7 +22,7 @@ use address::{QueueAddress, explain_old_node};
 
 pub use dead_letters::{DeadLetter, DeadLetters};
 pub use description::{QueueConfig, QueueDescription, QueueStart, QueueTotals};
-pub use retry::RetriedDeadLetters;
+pub use retry::{RetriedDeadLetters, RetryOptions};
 pub use worker::{Confirmation, Job, Worker, WorkerConfig};
 
 /// A work queue of a log. It need not exist yet.
@@ -142,18 +142,16 @@ impl Queue {
 
     /// Begins to read the queue's dead letters that were not sent back to it yet.
     pub async fn dead_letters(&self) -> Result<DeadLetters, DeadLetterError> {
-        let log = self.describe().await?.dead_letter_log.ok_or(DeadLetterError::NoDeadLetterLog)?;
-        Box::pin(DeadLetters::open(&self.address, &log)).await
+        Box::pin(DeadLetters::open(&self.address, self.describe().await?, None)).await
     }
 
-    /// Sends the queue's dead letters back to it, oldest first: at most `limit`, or else all that were stored before the
-    /// call.
+    /// Sends the queue's dead letters back to it, oldest first. By default, these are all that were stored before the call.
     ///
     /// Each becomes a new record of the queue's log, with all its attempts ahead. The log's other queues skip it, and its
     /// readers see it. The dead-letter log keeps its records. No dead letter is sent back twice, whatever fails.
-    pub async fn retry_dead_letters(&self, limit: Option<u64>) -> Result<RetriedDeadLetters, DeadLetterError> {
-        let letters = self.dead_letters().await?;
-        Box::pin(retry::send_back(&self.address, letters, limit)).await
+    pub async fn retry_dead_letters(&self, options: RetryOptions) -> Result<RetriedDeadLetters, DeadLetterError> {
+        let letters = Box::pin(DeadLetters::open(&self.address, self.describe().await?, options.from)).await?;
+        Box::pin(retry::send_back(&self.address, letters, options)).await
     }
 
     /// Sends a change to the log's leader. Returns false if everything was as requested before.

@@ -2,25 +2,42 @@
 //!
 //! A cursor in the queue's log has the position in the dead-letter log. Each append carries its commit, on the condition
 //! that the cursor has not moved. So neither a crash nor a second client can send a dead letter twice.
+//!
+//! If the cursor's position is in another log, the letters may be restored copies of some that were sent back. Only the
+//! caller can know that, and so has to name the first one.
 
 use std::sync::Arc;
 
-use quipu_protocol::batch::{HEADER_BYTES, Header, Record};
-use quipu_protocol::queues::headers;
+use quipu_protocol::batch::{HEADER_BYTES, Record};
+use quipu_protocol::queues::{Addressee, RETRIED_ALL, headers};
 use quipu_protocol::v1::cluster_client::ClusterClient;
 use quipu_protocol::{LogId, Offset, v1};
 
 use super::address::QueueAddress;
-use super::dead_letters::DeadLetters;
+use super::dead_letters::{DeadLetters, RetryProgress};
 use crate::cluster::Target;
+use crate::options::setters;
 use crate::requests::decode;
 use crate::{
-    AppendError, Cursor, CursorCommit, CursorDescription, DeadLetterError, LogDescription, LogError, Producer,
+    AppendError, Compression, Cursor, CursorCommit, DeadLetterError, LogDescription, LogError, LogSummary, Producer,
     ProducerConfig, QueueError, ReadRecord,
 };
 
 /// Maximum size of an append with several jobs, in bytes.
-const MAX_BATCH_BYTES: u32 = 256 << 10;
+const MAX_BATCH_BYTES: usize = 256 << 10;
+
+/// Chooses the dead letters that [`Queue::retry_dead_letters`](crate::Queue::retry_dead_letters) sends back.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RetryOptions {
+    /// An offset in the dead-letter log. The letters before it are skipped, and no later call sends them back. Default: none
+    /// is skipped.
+    pub from: Option<Offset>,
+    /// Maximum number of the letters. With 0, the call only skips. Default: no limit.
+    pub limit: Option<u64>,
+}
+
+setters!(RetryOptions { from: impl Into<Option<Offset>>, limit: impl Into<Option<u64>> });
 
 /// Result of [`Queue::retry_dead_letters`](crate::Queue::retry_dead_letters).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -34,92 +51,129 @@ pub struct RetriedDeadLetters {
 
 /// The receiving side: the queue's log, and the cursor in it.
 struct Destination {
+    log: LogId,
     producer: Producer,
     cursor: Cursor,
-    /// Size after which an append ends, in bytes.
-    batch_bytes: usize,
+    /// Size of the largest batch that the log accepts, in bytes.
+    max_batch_bytes: usize,
     dead_letter_log: LogId,
     /// The cursor's position, if it has one in the dead-letter log.
     position: Option<Offset>,
+    /// The position after the letters that were added or skipped so far.
+    end: Option<Offset>,
+    /// The jobs of the next append.
+    batch: Vec<Record>,
+    batch_bytes: usize,
 }
 
-/// Sends up to `limit` of the dead `letters` back to `queue`.
+/// Sends the dead `letters` back to `queue`.
 pub(super) async fn send_back(
     queue: &QueueAddress,
     mut letters: DeadLetters,
-    limit: Option<u64>,
+    options: RetryOptions,
 ) -> Result<RetriedDeadLetters, DeadLetterError> {
-    let mut destination = Destination::open(queue, letters.cursor.clone(), letters.retried.take(), letters.log).await?;
     let mut result = RetriedDeadLetters::default();
-    let mut batch = Vec::new();
-    let mut bytes = HEADER_BYTES;
-    let mut end = Offset::ZERO;
-    while limit.is_none_or(|limit| result.retried < limit)
-        && let Some(letter) = letters.next().await?
-    {
-        if !letter.has_content {
-            result.unreadable += 1;
-            continue;
-        }
+    let mut next = letters.next().await?;
+    if next.is_none() && options.from.is_none() {
+        return Ok(result);
+    }
+    let mut destination = Destination::open(queue, &letters.progress, options).await?;
+    while let Some(letter) = next.take_if(|_| options.limit.is_none_or(|limit| result.retried < limit)) {
         let offset = letter.record.offset;
-        let job = to_job(queue, letter.record);
-        let job_bytes = destination.producer.buffer_bytes_with(0, &job).map_err(AppendError::from)?;
-        if bytes + job_bytes > destination.batch_bytes && !batch.is_empty() {
-            destination.append(std::mem::take(&mut batch), end).await?;
-            bytes = HEADER_BYTES;
+        if letter.has_content {
+            let job = to_job(queue, destination.log, letter.record);
+            let bytes = destination.make_room_for(&job).await?;
+            if bytes > destination.max_batch_bytes {
+                let log = queue.log.clone();
+                return Err(DeadLetterError::TooLarge { log, letter: offset, bytes, retried: result.retried });
+            }
+            destination.batch.push(job);
+            destination.batch_bytes = bytes;
+            result.retried += 1;
+        } else {
+            result.unreadable += 1;
         }
-        bytes += job_bytes;
-        batch.push(job);
-        end = offset.next();
-        result.retried += 1;
+        destination.end = Some(offset.next());
+        next = letters.next().await?;
     }
-    if !batch.is_empty() {
-        destination.append(batch, end).await?;
-    }
+    destination.flush(if next.is_none() { RETRIED_ALL } else { "" }).await?;
     Ok(result)
 }
 
 impl Destination {
-    /// Prepares the appends to the log of `queue`. `retried` is the state of its `cursor`.
+    /// Prepares the appends to the log of `queue`.
     async fn open(
         queue: &QueueAddress,
-        cursor: Cursor,
-        retried: Option<CursorDescription>,
-        dead_letter_log: LogId,
+        progress: &RetryProgress,
+        options: RetryOptions,
     ) -> Result<Self, DeadLetterError> {
-        let mut position = retried.as_ref().and_then(|retried| retried.position);
-        if retried.is_some_and(|retried| retried.of != Some(dead_letter_log)) {
-            // The position belongs to a former dead-letter log.
+        let LogSummary { id: log, config, .. } = log_of(queue).await?;
+        if config.is_compacted() && options.limit != Some(0) {
+            return Err(DeadLetterError::CompactedLog { log: queue.log.clone() });
+        }
+        let cursor = progress.cursor.clone();
+        let mut position = progress.retried.as_ref().and_then(|retried| retried.position);
+        if progress.retried.as_ref().is_some_and(|retried| retried.of != Some(progress.log)) {
+            if options.from.is_none() {
+                return Err(DeadLetterError::OtherDeadLetterLog { position: position.unwrap_or(Offset::ZERO) });
+            }
             cursor.delete().await?;
             position = None;
         }
-        let producer = Producer::start(Arc::clone(&queue.cluster), queue.log_ref(), ProducerConfig::default());
-        let batch_bytes = max_batch_bytes(queue).await?.min(MAX_BATCH_BYTES) as usize;
-        Ok(Self { producer, cursor, batch_bytes, dead_letter_log, position })
+        let codecs = [Compression::None, Compression::Zstd, Compression::Lz4, Compression::Gzip, Compression::Snappy];
+        let codec = codecs.into_iter().find(|codec| config.codecs.contains(*codec)).unwrap_or(Compression::None);
+        let producer_config = ProducerConfig::default().compression(codec);
+        Ok(Self {
+            log,
+            producer: Producer::start(Arc::clone(&queue.cluster), queue.log_ref(), producer_config),
+            cursor,
+            max_batch_bytes: config.max_batch_bytes.map_or(usize::MAX, |bytes| bytes as usize),
+            dead_letter_log: progress.log,
+            position,
+            end: position.max(options.from),
+            batch: Vec::new(),
+            batch_bytes: HEADER_BYTES,
+        })
     }
 
-    /// Appends `jobs`, and moves the cursor to `end` with them.
-    async fn append(&mut self, jobs: Vec<Record>, end: Offset) -> Result<(), DeadLetterError> {
+    /// Appends the batch if `job` does not fit into it. Returns the size that the batch has with `job`.
+    async fn make_room_for(&mut self, job: &Record) -> Result<usize, DeadLetterError> {
+        let job_bytes = self.producer.buffer_bytes_with(0, job).map_err(AppendError::from)?;
+        if self.batch_bytes + job_bytes > self.max_batch_bytes.min(MAX_BATCH_BYTES) {
+            self.flush("").await?;
+        }
+        Ok(self.batch_bytes + job_bytes)
+    }
+
+    /// Appends the batch, and with it moves the cursor to `end`. The cursor gets this `metadata`.
+    async fn flush(&mut self, metadata: &'static str) -> Result<(), DeadLetterError> {
+        let Some(end) = self.end.filter(|end| Some(*end) != self.position) else { return Ok(()) };
         let commit: CursorCommit = self.cursor.at(end).of(self.dead_letter_log).expecting(self.position);
-        self.producer.append_with(jobs, [commit]).await?;
+        let commit = commit.with_metadata(metadata);
+        if self.batch.is_empty() {
+            self.cursor.commit_as(commit).await?;
+        } else {
+            self.producer.append_with(std::mem::take(&mut self.batch), [commit]).await?;
+        }
+        self.batch_bytes = HEADER_BYTES;
         self.position = Some(end);
         Ok(())
     }
 }
 
-/// Returns the size of the largest batch that the log of `queue` accepts.
-async fn max_batch_bytes(queue: &QueueAddress) -> Result<u32, QueueError> {
+/// Returns the log of `queue`.
+async fn log_of(queue: &QueueAddress) -> Result<LogSummary, QueueError> {
     let request = || v1::DescribeLogRequest { name: queue.log.to_string(), id: queue.log_ref().id_on_wire() };
     let call = |channel| async { ClusterClient::new(channel).describe_log(request()).await };
     let answer = queue.cluster.call(Target::Any, call).await.map_err(|error| LogError::of(&queue.log, error))?;
     let description: LogDescription = decode(answer)?;
-    Ok(description.log.config.max_batch_bytes.unwrap_or(u32::MAX))
+    Ok(description.log)
 }
 
-/// Returns the job of a dead letter, for `queue` alone.
-fn to_job(queue: &QueueAddress, letter: ReadRecord) -> Record {
+/// Returns the job of a dead letter, for `queue` alone, whose log has the id `log`.
+fn to_job(queue: &QueueAddress, log: LogId, letter: ReadRecord) -> Record {
     let ReadRecord { key, value, mut headers, .. } = letter;
-    headers.retain(|header| !header.key.starts_with(headers::DEAD_LETTER));
-    headers.push(Header { key: headers::ONLY_QUEUE.to_owned(), value: Some(queue.name.to_string().into()) });
+    headers.retain(|header| !headers::is_added_by_queues(&header.key));
+    headers.push(Addressee { log, queue: &queue.name }.to_header());
     Record { timestamp: queue.cluster.environment.clock.wall(), key, value, headers }
 }

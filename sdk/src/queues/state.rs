@@ -42,9 +42,21 @@ pub(super) struct Answer {
     pub(super) acknowledgement: v1::Acknowledgement,
     /// `None` if nobody waits for the outcome.
     pub(super) confirm: Option<oneshot::Sender<Result<(), QueueError>>>,
+    /// Time for which the answer is still repeated if the cluster is unavailable. Afterwards its lock has probably ended.
+    patience: Duration,
+    /// True if a call that has failed may have applied it.
+    pub(super) is_repeated: bool,
 }
 
 impl Answer {
+    pub(super) const fn new(
+        acknowledgement: v1::Acknowledgement,
+        confirm: Option<oneshot::Sender<Result<(), QueueError>>>,
+        patience: Duration,
+    ) -> Self {
+        Self { acknowledgement, confirm, patience, is_repeated: false }
+    }
+
     /// True if the worker no longer has the job afterwards.
     fn ends_lock(&self) -> bool {
         self.acknowledgement.verdict() != Verdict::Renew
@@ -130,6 +142,12 @@ impl State {
         self.push(answer);
     }
 
+    /// Returns the jobs that the program has not begun, and asks for no others until the program does.
+    pub(super) fn rest(&mut self) {
+        self.pause();
+        self.return_stale(Duration::MAX);
+    }
+
     /// Returns the jobs that the program has not begun, and asks for no others.
     pub(super) fn close(&mut self) {
         if !self.is_closing() {
@@ -167,7 +185,7 @@ impl State {
             let verdict = Verdict::Return.into();
             let acknowledgement =
                 v1::Acknowledgement { offset: stale.job.offset, lock: stale.lock, verdict, ..Default::default() };
-            self.push(Answer { acknowledgement, confirm: None });
+            self.push(Answer::new(acknowledgement, None, Duration::ZERO));
             self.pause();
         }
     }
@@ -191,6 +209,24 @@ impl State {
         self.answered -= answers.iter().map(|answer| u32::from(answer.ends_lock())).sum::<u32>();
         self.is_acknowledging = true;
         Some(Acknowledging { answers, jobs: self.begin_request(), leaves })
+    }
+
+    /// Takes back those `answers` whose locks can outlast a call that the cluster has not answered within `waited`. The next
+    /// call repeats them. Returns the others.
+    pub(super) fn repeat(&mut self, mut answers: Vec<Answer>, waited: Duration) -> Vec<Answer> {
+        if self.is_closing() {
+            return answers;
+        }
+        let lasting: Vec<Answer> = answers.extract_if(.., |answer| answer.patience > waited).collect();
+        for answer in lasting.into_iter().rev() {
+            self.answered += u32::from(answer.ends_lock());
+            self.answers.push_front(Answer {
+                patience: answer.patience.saturating_sub(waited),
+                is_repeated: true,
+                ..answer
+            });
+        }
+        answers
     }
 
     /// Ends the call that acknowledges.
@@ -224,8 +260,8 @@ impl State {
                 stale_at,
             });
         }
-        if self.is_closing() {
-            self.close();
+        if self.phase != Phase::Working {
+            self.rest();
         }
     }
 

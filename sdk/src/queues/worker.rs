@@ -75,6 +75,13 @@ impl Worker {
         Ok(Job::new(received, Arc::clone(&self.shared)))
     }
 
+    /// Returns the jobs that the program has not taken, and fetches none until the next call of [`next`](Self::next). Call it
+    /// when the program only finishes the jobs that it has, so that other workers get the new ones.
+    pub fn pause(&self) {
+        self.shared.state.lock().rest();
+        self.shared.for_driver.notify_one();
+    }
+
     /// Returns the jobs that the program has not taken, and waits until the answers so far are confirmed. Jobs that the
     /// program still has stay locked, and can be answered afterwards.
     ///
@@ -200,7 +207,7 @@ impl Job {
             reason: shortened_reason(reason),
         };
         let (confirm, outcome) = oneshot::channel();
-        self.shared.state.lock().answer(Answer { acknowledgement, confirm: Some(confirm) });
+        self.shared.state.lock().answer(Answer::new(acknowledgement, Some(confirm), self.lock_time));
         self.shared.for_driver.notify_one();
         Confirmation { outcome }
     }
@@ -216,9 +223,8 @@ impl Drop for Job {
 
 /// The outcome of an answer to a [`Job`]. It succeeds once a majority of the log's replicas has stored the answer.
 ///
-/// The answer is sent whether or not this future is awaited. If a node fails meanwhile, the answer is repeated, and succeeds
-/// if the job is then as it asks. In rare cases the lock has expired before, so that another worker has finished the job
-/// too, or the job is also among the dead letters.
+/// The answer is sent whether or not this future is awaited. If the cluster is unavailable, the answer is repeated for as
+/// long as the job's lock can last, and at least for the client's `retry_timeout`.
 #[derive(Debug)]
 pub struct Confirmation {
     outcome: oneshot::Receiver<Result<(), QueueError>>,

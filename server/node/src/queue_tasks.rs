@@ -188,8 +188,7 @@ async fn begin_queue(log: &LogReplica, queue: &QueueName, begin: Begin, user: &s
     let range = log.range();
     let offset = begin.offset.clamp(range.start().get(), range.end().get());
     let start = Some(v1::QueueStart { at: Some(At::Offset(offset)) });
-    let hold_ms = log.settings().max_hold_ms.unwrap_or(u64::MAX);
-    let create = stored::CreateQueue { requested: None, config: begin.config, start, hold_ms };
+    let create = stored::CreateQueue { config: begin.config, start, ..Default::default() };
     if log.change_queue(queue, QueueAction::Create(create), user).await? {
         return Ok(true);
     }

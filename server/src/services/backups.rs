@@ -7,13 +7,13 @@ use prost::Message as _;
 use quipu_formats::stored;
 use quipu_node::{ArchiveError, ImportedRecords, LogReader};
 use quipu_protocol::access::Action;
-use quipu_protocol::{ClusterLevel, CursorName, LogId, LogName, LogPattern, Offset, Timestamp, UserName, v1};
+use quipu_protocol::{ClusterLevel, CursorName, LogId, LogPattern, Offset, Timestamp, UserName, v1};
 
 use super::directory::Directory;
 use super::log::Log;
 use super::permit::{LogRef, Permit};
 use super::upgrades::{decode_saved_state, require_level};
-use super::{consumer_groups, error_mapping};
+use super::{consumer_groups, error_mapping, queues};
 use crate::security::Need;
 
 /// Number of rows after which a request for times returns. Large pages save round trips to a distant cluster.
@@ -116,6 +116,9 @@ pub(super) async fn export_log(
     let log = open_even_if_restoring(permit, request.log_id).await?;
     let state = log.view().export(earlier.as_ref());
     let state = state.map_err(|error| error_mapping::of_read(node.id(), Offset::ZERO, error))?;
+    if state.cursors.iter().any(|cursor| cursor.name.starts_with(CursorName::QUEUES)) {
+        node.pause_trims_of_queues(id);
+    }
     let owner = node.owner_of(id).map(|owner| owner.to_string()).unwrap_or_default();
     Ok(v1::ExportLogResponse { owner, ..state })
 }
@@ -208,39 +211,20 @@ pub(super) async fn import_log(
     if has_queues {
         require_level(permit, "queues", ClusterLevel::QUEUES).await?;
     }
-    rename_dead_letter_logs(&mut saved, &prefix)?;
-    drop_counts_of_dead_letters(&mut saved);
+    // Some cursors get other names below.
+    let omitted: BTreeSet<&String> = omitted_cursors.iter().collect();
+    saved.cursors.retain(|cursor| !omitted.contains(&cursor.name));
+    Box::pin(queues::prepare_restore(permit, &mut saved, &prefix)).await?;
     let state = saved.encode_to_vec().into();
     // Without queues the field stays empty, because a lower level does not have it.
     let user = if has_queues { log.user_name() } else { String::new() };
     if let Some(owner) = super::parse_optional::<UserName>("owner", &owner)? {
         permit.node().set_owner(log.id(), &owner).await.map_err(error_mapping::of_catalog)?;
     }
-    let import = stored::ImportLog { restored_by, numbered_after, state, cursor_logs, omitted_cursors, user };
+    let import = stored::ImportLog { restored_by, numbered_after, state, cursor_logs, user, ..Default::default() };
     let outcome = log.replica()?.import(import).await.map_err(|error| log.refused(error))?;
     outcome.map_err(|reason| v1::Error::invalid_argument("state", reason))?;
     Ok(v1::ImportLogResponse {})
-}
-
-/// Puts `prefix` before the name of each queue's dead-letter log. Otherwise the copy of a queue would write to the
-/// dead-letter log of its original.
-fn rename_dead_letter_logs(saved: &mut stored::LogState, prefix: &str) -> Result<(), v1::Error> {
-    let configs = saved.cursors.iter_mut().filter_map(|cursor| cursor.queue.as_mut()?.config.as_mut());
-    for config in configs {
-        if let Some(original) = config.dead_letters_go_to()? {
-            let renamed: LogName = super::parse("prefix", &format!("{prefix}{original}"))?;
-            config.dead_letter_log = Some(renamed.to_string());
-        }
-    }
-    Ok(())
-}
-
-/// Leaves out the cursors in which a dead-letter log counts the letters of queues. They are named after ids of the former
-/// cluster. If a new log got such an id, its first dead letters would pass for stored ones.
-fn drop_counts_of_dead_letters(saved: &mut stored::LogState) {
-    let is_count =
-        |cursor: &stored::Cursor| cursor.name.starts_with(&format!("{}{}/", CursorName::DEAD_LETTERS, cursor.of));
-    saved.cursors.retain(|cursor| !is_count(cursor));
 }
 
 /// A log that is being restored from a backup.

@@ -158,6 +158,10 @@ pub(super) fn carried(encoded: &Bytes) -> Result<Vec<stored::CarriedCommit>, v1:
 
 /// Checks the size of a commit, and converts it to a command of the log.
 fn command(commit: v1::CursorCommit) -> Result<stored::CommitCursor, v1::Error> {
+    if CursorName::counts_dead_letters(&commit.cursor) {
+        let reason = format!("{:?} counts the dead letters of a queue, which alone may move it", commit.cursor);
+        return Err(v1::Error::invalid_argument("cursor", reason));
+    }
     use stored::commit_cursor::Expected;
     use v1::cursor_commit::Expected as Requested;
     let limit = MAX_CURSOR_METADATA_BYTES as u64;

@@ -255,7 +255,7 @@ permissions! {
     queues::receive(v1::ReceiveRequest) -> Buffered<v1::Jobs> =
         |request| log(&[Read], &request.log)?.costs(Cost::Answer).changes().in_lane();
     queues::acknowledge(v1::AcknowledgeRequest) -> Buffered<v1::AcknowledgeResponse> =
-        |request| log(&[Read], &request.log)?.costs(Cost::Request).in_lane();
+        |request| log(&[Read], &request.log)?.costs(Cost::Completion).in_lane();
 
     checkpoints::begin_upload(v1::BeginUploadRequest) -> v1::BeginUploadResponse =
         |request| log(&[Checkpoint], &request.log)?.costs(Cost::Request);

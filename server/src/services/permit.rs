@@ -47,6 +47,8 @@ pub(super) enum Cost {
     Small,
     /// The request is written to a log, so it is charged to the rate of appends.
     Request,
+    /// Same as `Request`, but the call never waits: it ends work that would otherwise be done again.
+    Completion,
     /// The request carries records or chunks. It is charged to the rate of appends and to the quota of stored bytes.
     Data,
     /// The answer may be large, so the call waits until the caller is within its rate of reads.
@@ -132,7 +134,7 @@ impl Permit {
         bytes: usize,
     ) -> Result<Self, v1::Error> {
         let Rule { need, audited, cost, waits, changes, is_in_lane } = rule;
-        let changes = changes || audited.is_some() || matches!(cost, Cost::Request | Cost::Data);
+        let changes = changes || audited.is_some() || matches!(cost, Cost::Request | Cost::Completion | Cost::Data);
         let audit = if sender.caller.is_unchecked() {
             None
         } else {
@@ -251,6 +253,7 @@ async fn check(
     match cost {
         Cost::Small => {}
         Cost::Request | Cost::Data => caller.pace(Traffic::Append, bytes).await?,
+        Cost::Completion => caller.charge(Traffic::Append, bytes),
         Cost::Answer => caller.pace(Traffic::Read, 0).await?,
     }
     if let (Cost::Data, Some(Need::Log(_, log))) = (cost, need) {

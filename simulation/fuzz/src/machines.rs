@@ -303,18 +303,21 @@ fn queue_commands(now: i64) -> Vec<Bytes> {
     };
     let change = v1::QueueConfig { dead_letter_log: Some(String::new()), hold: Some(false), ..Default::default() };
     let actions = [
-        Action::Create(stored::CreateQueue { config: Some(config), hold_ms: 1_000, ..Default::default() }),
+        Action::Create(stored::CreateQueue { config: Some(config), ..Default::default() }),
         Action::Work(stored::QueueWork { worker: 7, lock: 1, max_jobs: 6, ..Default::default() }),
         Action::Work(answers),
         Action::DeadLettersStored(stored::DeadLettersStored { number: 1, end: 1 }),
         Action::Work(stored::QueueWork { worker: 8, max_jobs: 2, remaining: Release.into(), ..Default::default() }),
-        Action::Tend(stored::Blank {}),
-        Action::Alter(stored::AlterQueue { change: Some(change), hold_ms: 0 }),
+        Action::Tend(stored::TendQueue { trims: true }),
+        Action::Alter(stored::AlterQueue { change: Some(change) }),
         Action::Seek(stored::SeekQueue { start: None, request_id: 4 }),
         Action::Delete(stored::Blank {}),
     ];
     let encode = |(step, action): (i64, Action)| {
-        let action = stored::cursor_command::Action::Queue(stored::QueueCommand { action: Some(action) });
+        let action = stored::cursor_command::Action::Queue(stored::QueueCommand {
+            action: Some(action),
+            max_hold_ms: Some(1_000),
+        });
         let cursor = QueueName::default().cursor().as_str().to_owned();
         let commands = vec![stored::CursorCommand { cursor, action: Some(action), user: String::new() }];
         let command = stored::LogCommand {

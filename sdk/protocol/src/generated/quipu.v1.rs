@@ -8628,10 +8628,14 @@ pub struct QueueDescription {
     pub is_full: bool,
     #[prost(message, optional, tag = "14")]
     pub totals: ::core::option::Option<QueueTotals>,
-    /// Time since the last job has become a dead letter, ms. Unset if there is none, or if dead
-    /// letters were sent back since.
+    /// Time since the last job has become a dead letter, ms. Unset if there is none, or if all
+    /// dead letters were sent back since.
     #[prost(uint64, optional, tag = "15")]
     pub dead_letter_age_ms: ::core::option::Option<u64>,
+    /// A random number, which its dead letters carry. A later queue of the same name has another
+    /// one, and a restored queue has that of its original.
+    #[prost(fixed64, tag = "16")]
+    pub id: u64,
 }
 /// Numbers of jobs since the creation of a queue.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -8823,10 +8827,11 @@ impl Verdict {
 pub enum AcknowledgementOutcome {
     Unspecified = 0,
     Applied = 1,
-    /// Nothing was changed: the lock has ended, and a job will be delivered again, or has been.
+    /// Nothing was changed: the lock has ended. The job may have been delivered again, or have
+    /// become a dead letter.
     NotLocked = 2,
-    /// Nothing was changed: the jobs are finished or dead letters, by an earlier attempt of this
-    /// request or after the end of the lock. They are never delivered again.
+    /// Nothing was changed: the jobs are finished or dead letters, and none of their locks has
+    /// expired. So an earlier attempt of this request has ended the locks, if there was one.
     Finished = 3,
 }
 impl AcknowledgementOutcome {

@@ -77,12 +77,15 @@ impl Subject<'_> {
 
     fn ended_hold(&self) -> Option<Finding> {
         let queue = self.queue;
-        if !queue.hold || queue.is_holding || queue.unfinished() == 0 {
+        if !queue.hold || queue.is_holding {
             return None;
         }
         let jobs = counted(queue.unfinished(), "unfinished job", "unfinished jobs");
-        let title = format!("{} does not hold its {jobs}", self.title());
-        let reason = "Its hold was released, or has reached a limit of the log. So retention may delete these jobs. Hold them again:";
+        let title = match queue.totals.trimmed {
+            0 => format!("{} does not hold its records, and has {jobs}", self.title()),
+            lost => format!("{} does not hold its records: it has {jobs}, and has lost {lost}", self.title()),
+        };
+        let reason = "Its hold was released, or has reached a limit of the log. So retention may delete its jobs. Hold them again:";
         Some(Warning.of("queue-hold", self.log, title).advice(reason, self.command("queue alter", "--hold on")))
     }
 

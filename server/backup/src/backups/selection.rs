@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_protocol::v1;
-use quipu_sdk::{ConsumerGroupId, LogPattern, Offset, PartitionOffset, TopicName};
+use quipu_sdk::{ConsumerGroupId, CursorName, LogPattern, Offset, PartitionOffset, TopicName};
 
 use super::Backups;
 use super::deletions::{Earlier, EarlierEnd};
@@ -252,7 +252,14 @@ impl Selection {
             if is_transient_report(name) {
                 omitted.push(name.clone());
             } else if at_point.is_before(cursor.committed_at) && !fits_any_time {
-                self.unknown.push(format!("cursor {name} of {}: it has changed after that point", log.name));
+                self.unknown.push(match name.strip_prefix(CursorName::QUEUES) {
+                    Some(queue) => format!(
+                        "queue {queue} of {}: it was used after that point. A new queue would repeat its finished jobs, \
+                         whereas --until-offset keeps it",
+                        log.name
+                    ),
+                    None => format!("cursor {name} of {}: it has changed after that point", log.name),
+                });
                 omitted.push(name.clone());
             }
         }

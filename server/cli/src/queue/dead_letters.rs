@@ -14,8 +14,9 @@ const VALUE_CHARACTERS: usize = 40;
 
 /// List the dead letters of a queue that were not sent back yet, oldest first.
 ///
-/// Each has the offset of its job, the number of attempts, the end of the last one, the worker's
-/// reason, and the beginning of the job. quipu read on the dead-letter log prints whole jobs.
+/// Each letter is numbered by its offset in the dead-letter log. It has the offset of its job, the
+/// number of attempts, the end of the last one, the worker's reason, and the beginning of the job.
+/// quipu read on the dead-letter log prints whole jobs.
 #[derive(Debug, Args)]
 pub(crate) struct DeadLettersArguments {
     #[command(flatten)]
@@ -30,7 +31,7 @@ pub(crate) struct DeadLettersArguments {
 
 pub(super) async fn list(arguments: &DeadLettersArguments, client: &Client) -> Result<(), Failure> {
     let mut letters = arguments.target.open(client)?.dead_letters().await?;
-    let mut table = Table::new([" offset", " attempts", "cause", "reason", "job"]);
+    let mut table = Table::new([" letter", " offset", " attempts", "cause", "reason", "job"]);
     let mut listed = 0;
     let mut has_more = false;
     while let Some(letter) = letters.next().await? {
@@ -43,6 +44,7 @@ pub(super) async fn list(arguments: &DeadLettersArguments, client: &Client) -> R
             output::print_json(&to_json(&letter))?;
         } else {
             table.row([
+                &letter.record.offset,
                 &letter.job,
                 &letter.attempts,
                 &printable(&letter.cause),
@@ -80,7 +82,7 @@ fn to_json(letter: &DeadLetter) -> Value {
         "attempts": letter.attempts,
         "cause": letter.cause,
         "reason": letter.reason,
-        "dead_letter_offset": letter.record.offset.get(),
+        "letter": letter.record.offset.get(),
         "timestamp_ms": letter.record.timestamp.get(),
     })
 }

@@ -13,8 +13,8 @@ use clap::{Args, Subcommand, ValueEnum};
 use quipu_admin::failure::Failure;
 use quipu_output::counted;
 use quipu_sdk::{
-    Client, CreateLogError, Environment, LogConfig, LogError, LogName, Offset, Queue, QueueConfig, QueueError,
-    QueueStart,
+    Client, Consistency, CreateLogError, DeadLetterError, Environment, LogConfig, LogError, LogName, Offset, Queue,
+    QueueConfig, QueueError, QueueStart, RetryOptions,
 };
 
 use crate::confirmation;
@@ -111,11 +111,16 @@ enum Switch {
 #[command(after_help = "\
 Examples:
   quipu queue dead-letters jobs
-  quipu queue retry jobs --count 1")]
+  quipu queue retry jobs --count 1
+  quipu queue retry jobs --from 17")]
 pub(crate) struct RetryArguments {
     #[command(flatten)]
     target: Target,
-    /// Send at most N. Default: all.
+    /// Begin with this letter, as quipu queue dead-letters numbers them. The earlier ones are skipped
+    /// for good.
+    #[arg(long, value_name = "LETTER")]
+    from: Option<u64>,
+    /// Send at most N. With 0, the command only skips. Default: all.
     #[arg(long, value_name = "N")]
     count: Option<u64>,
 }
@@ -144,7 +149,7 @@ pub(crate) struct SeekArguments {
 pub(crate) struct DeleteArguments {
     #[command(flatten)]
     target: Target,
-    /// Do not ask for a confirmation if jobs are unfinished.
+    /// Do not ask for a confirmation.
     #[arg(long)]
     yes: bool,
 }
@@ -187,7 +192,7 @@ async fn create(arguments: &CreateArguments, client: &Client) -> Result<(), Fail
     let queue = arguments.target.open(client)?;
     let config = arguments.settings.to_config()?;
     config.check().map_err(|error| Failure::Usage(error.to_string()))?;
-    create_log_unless_it_exists(&queue, client).await?;
+    create_log_unless_it_exists(&queue, arguments.from, client).await?;
     let outcome = if queue.create_at(arguments.from, config).await? { "created" } else { "found" };
     let dead_letters = match queue.describe().await?.dead_letter_log {
         Some(log) => format!("its dead letters go to {log}"),
@@ -197,13 +202,16 @@ async fn create(arguments: &CreateArguments, client: &Client) -> Result<(), Fail
     Ok(())
 }
 
-async fn create_log_unless_it_exists(queue: &Queue, client: &Client) -> Result<(), Failure> {
+async fn create_log_unless_it_exists(queue: &Queue, from: QueueStart, client: &Client) -> Result<(), Failure> {
     let log = queue.log();
     match client.describe_log(log).await {
         Err(LogError::UnknownLog { .. }) => {}
         described => return Ok(described.map(drop)?),
     }
     // A command that is refused should leave no log behind.
+    if matches!(from, QueueStart::Offset(offset) if offset > Offset::ZERO) {
+        return Err(Failure::Refused(format!("there is no log {log}, and a new one has no such offset: omit --from")));
+    }
     let level = client.cluster_level().await?;
     if level < quipu_sdk::ClusterLevel::QUEUES {
         return Err(QueueError::LevelTooLow { level }.into());
@@ -230,7 +238,12 @@ async fn alter(arguments: &AlterArguments, client: &Client) -> Result<(), Failur
 
 async fn retry(arguments: &RetryArguments, client: &Client) -> Result<(), Failure> {
     let queue = arguments.target.open(client)?;
-    let result = queue.retry_dead_letters(arguments.count).await?;
+    let options = RetryOptions::default().from(arguments.from.map(Offset::new)).limit(arguments.count);
+    let result = match queue.retry_dead_letters(options).await {
+        // The message says what was changed, so the outcome is known.
+        Err(error @ DeadLetterError::TooLarge { .. }) => return Err(Failure::Refused(error.to_string())),
+        result => result?,
+    };
     let retried = counted(result.retried, "dead letter", "dead letters");
     writeln!(std::io::stdout(), "sent {retried} back to {}", title(&queue))?;
     if result.unreadable > 0 {
@@ -263,15 +276,10 @@ async fn seek(arguments: &SeekArguments, client: &Client) -> Result<(), Failure>
 
 async fn delete(arguments: &DeleteArguments, client: &Client) -> Result<(), Failure> {
     let queue = arguments.target.open(client)?;
-    if !arguments.yes {
-        let unfinished = match queue.describe().await {
-            Err(QueueError::UnknownQueue { .. }) => 0,
-            described => described?.unfinished(),
-        };
-        if unfinished > 0 {
-            let jobs = counted(unfinished, "unfinished job", "unfinished jobs");
-            confirmation::require(&format!("{} has {jobs}", title(&queue)), queue.log().as_str())?;
-        }
+    if !arguments.yes
+        && let Some(warning) = warning_of_deletion(&queue, client).await?
+    {
+        confirmation::require(&warning, queue.log().as_str())?;
     }
     if queue.delete().await? {
         writeln!(std::io::stdout(), "deleted {}", title(&queue))?;
@@ -279,6 +287,23 @@ async fn delete(arguments: &DeleteArguments, client: &Client) -> Result<(), Fail
         writeln!(std::io::stdout(), "{} does not exist", title(&queue))?;
     }
     Ok(())
+}
+
+/// Says what is lost with `queue`; `None` if that is nothing.
+async fn warning_of_deletion(queue: &Queue, client: &Client) -> Result<Option<String>, Failure> {
+    let description = match queue.describe().await {
+        Err(QueueError::UnknownQueue { .. }) => return Ok(None),
+        described => described?,
+    };
+    if description.unfinished() > 0 {
+        let jobs = counted(description.unfinished(), "unfinished job", "unfinished jobs");
+        return Ok(Some(format!("{} has {jobs}", title(queue))));
+    }
+    let start = client.offsets(queue.log(), Consistency::Linearizable).await?.start();
+    let position = description.position;
+    let warning =
+        format!("{} has finished the records before offset {position}. A new queue runs them again", title(queue));
+    Ok((start < position).then_some(warning))
 }
 
 fn parse_start(text: &str) -> Result<QueueStart, &'static str> {

@@ -14,6 +14,12 @@ use crate::errors::{CatalogError, CreateLogError};
 const USERS_OVERHEAD_BYTES: usize = 1 << 20;
 
 impl RaftNode {
+    /// Keeps the queues of `log` from trimming it for a while, so that a backup can copy it.
+    pub fn pause_trims_of_queues(&self, log: LogId) {
+        let context = &self.parts.context;
+        context.config().log.trim_pauses.on_export(log, context.clock().monotonic());
+    }
+
     /// Users, revoked keys and defaults of topics, as the catalog's leader has them.
     ///
     /// # Errors

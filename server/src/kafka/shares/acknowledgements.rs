@@ -75,8 +75,8 @@ fn acknowledgement(offset: u64, count: u64, kind: i8, renewals: Renewals) -> Res
 
 /// Returns true if `acknowledgements` may be confirmed when their records turn out to be finished already.
 ///
-/// That happens when a client repeats a request whose outcome was unknown, and a refusal would then be wrong. A renewal
-/// promises a lock, however, which a finished record does not have.
+/// That happens when a client repeats a request whose outcome was unknown, and a refusal would then be wrong. A record
+/// whose lock has expired never counts as finished. A renewal promises a lock, which a finished record does not have.
 pub(super) fn may_be_finished(acknowledgements: &[Acknowledgement]) -> bool {
     acknowledgements.iter().all(|answer| answer.verdict() != Verdict::Renew)
 }

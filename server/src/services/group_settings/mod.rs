@@ -216,3 +216,35 @@ pub(super) async fn change_group_settings(permit: &Permit, change: &GroupSetting
     };
     Box::pin(permit.node().change_group_settings(command)).await.map_err(error_mapping::of_create_log)
 }
+
+/// Gives `group` the settings of its restored queue, unless it has some.
+///
+/// Only the restore of a whole cluster brings the settings of groups along. After any other, the group's first fetch would
+/// take the hold and the dead-letter topic from the queue.
+pub(super) async fn adopt_settings_of_queue(
+    permit: &Permit,
+    group: &ConsumerGroupId,
+    queue: &v1::QueueConfig,
+) -> Result<(), v1::Error> {
+    if GroupSettings::of(permit.node(), group).0.is_some() {
+        return Ok(());
+    }
+    let dead_letter_topic = queue.dead_letter_log().split('/').next().unwrap_or_default();
+    let implied = [
+        (table::LOCK_DURATION, queue.lock_ms().to_string()),
+        (table::DELIVERY_LIMIT, queue.max_attempts().to_string()),
+        (table::MAX_LOCKS, queue.max_unfinished().to_string()),
+        (table::HOLD, queue.hold().to_string()),
+        (table::TRIM, queue.trim().to_string()),
+        (table::DEAD_LETTER_TOPIC, dead_letter_topic.to_owned()),
+        // The queue does not know this one. Copies are the choice that loses nothing.
+        (table::COPY_RECORDS, (!dead_letter_topic.is_empty()).to_string()),
+    ];
+    let chosen = implied.into_iter().filter(|(setting, value)| value != setting.default);
+    let values: BTreeMap<_, _> = chosen.map(|(setting, value)| (setting.name.to_owned(), Some(value))).collect();
+    if values.is_empty() {
+        return Ok(());
+    }
+    let change = GroupSettingsChange { group: group.to_string(), values, replaces_all: false, is_dry_run: false };
+    change_group_settings(permit, &change).await
+}

@@ -55,6 +55,7 @@ pub(super) const RENEW: Setting = row("share.renew.acknowledge.enable", "true", 
 pub(super) const SESSION_TIMEOUT: Setting = row("share.session.timeout.ms", "45000", numbers(1_000..=1_800_000));
 pub(super) const HEARTBEAT_INTERVAL: Setting = row("share.heartbeat.interval.ms", "5000", numbers(100..=900_000));
 pub(super) const DEAD_LETTER_TOPIC: Setting = row("errors.deadletterqueue.topic.name", "", Values::Topic);
+pub(super) const COPY_RECORDS: Setting = row(COPY_DEAD_LETTERS, "false", Values::Boolean);
 pub(super) const HOLD: Setting = row("quipu.share.hold.enable", "false", Values::Boolean);
 pub(super) const TRIM: Setting = row("quipu.share.trim.enable", "false", Values::Boolean);
 
@@ -68,7 +69,7 @@ pub(crate) const GROUP_SETTINGS: [Setting; 14] = [
     SESSION_TIMEOUT,
     HEARTBEAT_INTERVAL,
     DEAD_LETTER_TOPIC,
-    row(COPY_DEAD_LETTERS, "false", Values::Boolean),
+    COPY_RECORDS,
     HOLD,
     TRIM,
     // The others are accepted, and have no effect. A queue never delivers aborted records, and no assignor runs.

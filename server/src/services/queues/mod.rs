@@ -11,6 +11,7 @@
 //! the steps of its members.
 
 mod lines;
+mod restore;
 mod shares;
 mod work;
 
@@ -30,6 +31,7 @@ use super::{Services, error_mapping, parse};
 use crate::security::Need;
 
 pub(crate) use lines::WorkerLines;
+pub(super) use restore::prepare_restore;
 pub(crate) use shares::{Offer, ShareQueue, ShareStep};
 pub(super) use work::{acknowledge, receive};
 
@@ -50,9 +52,12 @@ pub(super) async fn create_queue(
     if owner_of(&log, &name).await?.is_none() {
         prepare_dead_letter_log(permit, &log, &config).await?;
     }
-    let hold_ms = hold_ms(&log)?;
-    let create =
-        stored::CreateQueue { requested: Some(requested), config: Some(config), start: request.start, hold_ms };
+    let create = stored::CreateQueue {
+        requested: Some(requested),
+        config: Some(config),
+        start: request.start,
+        ..Default::default()
+    };
     change(&log, &name, QueueAction::Create(create)).await
 }
 
@@ -68,7 +73,7 @@ pub(super) async fn alter_queue(
     authorize_as_owner(permit, &log, &name).await?.ok_or_else(|| unknown(&name))?;
     authorize_trim(permit, &alteration).await?;
     prepare_dead_letter_log(permit, &log, &alteration).await?;
-    let alter = stored::AlterQueue { change: Some(alteration), hold_ms: hold_ms(&log)? };
+    let alter = stored::AlterQueue { change: Some(alteration) };
     change(&log, &name, QueueAction::Alter(alter)).await
 }
 
@@ -187,11 +192,6 @@ async fn exists(permit: &Permit, log: &LogName) -> Result<bool, v1::Error> {
         Box::pin(permit.node().refresh_catalog()).await.map_err(error_mapping::of_catalog)?;
     }
     Ok(permit.node().log_id(log).is_some())
-}
-
-/// Duration of the holds of a queue in `log`: as long as the log allows.
-fn hold_ms(log: &Log) -> Result<u64, v1::Error> {
-    Ok(log.replica()?.settings().max_hold_ms.unwrap_or(u64::MAX))
 }
 
 async fn change(log: &Log, name: &QueueName, action: QueueAction) -> Result<v1::QueueChanged, v1::Error> {

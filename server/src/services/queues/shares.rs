@@ -16,8 +16,8 @@ use quipu_protocol::v1::{Acknowledgement, AcknowledgementOutcome, Verdict};
 use quipu_protocol::{Timestamp, v1};
 use quipu_state::{Delivered, Holder, LeaderEpoch, LogRange, LogView, QueueAction};
 
+use super::change;
 use super::lines::{Claim, Line};
-use super::{change, hold_ms};
 use crate::security::Need;
 use crate::services::directory::Directory;
 use crate::services::error_mapping;
@@ -251,16 +251,14 @@ impl Target<'_> {
         // A new leader may not have applied the queue, or the newest records.
         self.partition.confirmed_range().await?;
         let queue = &self.group.queue;
-        let hold_ms = hold_ms(&log)?;
         if !self.exists_in(log.replica()?) {
             let settings = self.settings();
             let start = Some(v1::QueueStart { at: self.offset_of(settings.start()).await? });
-            let create =
-                stored::CreateQueue { requested: None, config: Some(settings.for_new_queue()), start, hold_ms };
+            let create = stored::CreateQueue { config: Some(settings.for_new_queue()), start, ..Default::default() };
             change(&log, queue, QueueAction::Create(create)).await?;
         }
         if let Some(Alteration { change, dead_letter_user }) = self.alteration_in(log.replica()?) {
-            let alter = QueueAction::Alter(stored::AlterQueue { change: Some(change), hold_ms });
+            let alter = QueueAction::Alter(stored::AlterQueue { change: Some(change) });
             let user = dead_letter_user.unwrap_or_else(|| log.user_name());
             log.replica()?
                 .change_queue(queue, alter, &user)

@@ -56,8 +56,9 @@ pub(in crate::services) async fn acknowledge(
     if request.leaves {
         work.set_remaining(v1::Verdict::Return);
     }
-    if request.jobs.is_some() {
-        permit.caller().pace(Traffic::Read, 0).await?;
+    // A quota holds back only the new jobs. If the acknowledgements waited for it, their locks could expire.
+    if request.jobs.is_some() && permit.caller().reserve(Traffic::Read, 0) != Ok(Duration::ZERO) {
+        work.max_jobs = 0;
     }
     let log = Log::open(permit, request.log_id).await?;
     let max_bytes = request.jobs.unwrap_or_default().max_bytes;

@@ -30,10 +30,28 @@ const INLINE_BYTES: usize = 4 << 20;
 pub(super) enum Content<'a> {
     /// A committed record.
     Record(&'a StoredRecord),
-    /// A record that cannot be decoded or was lost, and the reason.
-    Unreadable(&'a str),
+    /// A record that cannot be read.
+    Unreadable(&'a Fault),
     /// No record, up to `end`: these offsets belong to markers or aborted records, or were compacted or trimmed.
     Gap { end: Offset },
+}
+
+/// The reason why records cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Fault {
+    #[error("the record was lost with its object in the archive")]
+    Lost,
+    #[error("the record cannot be decoded: {0}")]
+    Undecodable(BatchError),
+    /// The records may be intact. A node with a higher limit can read them.
+    #[error("its batch is too large when it is decompressed: raise the setting log.max_decompressed_bytes")]
+    TooLarge,
+}
+
+impl From<BatchError> for Fault {
+    fn from(error: BatchError) -> Self {
+        if matches!(error, BatchError::TooLarge { .. }) { Self::TooLarge } else { Self::Undecodable(error) }
+    }
 }
 
 /// A record of a page. It shares no memory with its batch.
@@ -52,7 +70,7 @@ pub(super) struct Page {
     /// The readable records, by offset.
     records: Vec<(Offset, StoredRecord)>,
     /// If set, all offsets of the page are unreadable for this reason.
-    fault: Option<String>,
+    fault: Option<Fault>,
     bytes: usize,
 }
 
@@ -235,9 +253,9 @@ impl PageReader {
         for batch in &read.batches {
             let header = header_of(batch).map_err(ReadError::storage)?;
             let extended = if placeholder::is_loss(batch.shared()) {
-                Err("the record was lost with its object in the archive".to_owned())
+                Err(Fault::Lost)
             } else {
-                self.extend(&mut page, batch).await?.map_err(|error| format!("the record cannot be decoded: {error}"))
+                self.extend(&mut page, batch).await?.map_err(Fault::from)
             };
             match extended {
                 Ok(true) => {}

@@ -40,6 +40,7 @@ mod rewrites;
 mod seek;
 mod settings;
 mod times;
+mod trim_pauses;
 mod view;
 mod waits;
 mod writer;
@@ -100,6 +101,7 @@ pub use queue::{Holder, Queue};
 pub use read::ReadResult;
 pub use seek::SeekResult;
 pub use settings::{BatchRefusal, check_batch, limits_timestamps};
+pub use trim_pauses::TrimPauses;
 pub use view::{AppendTime, LogView};
 pub use writer::{MAX_HOLDER_BYTES, REQUEST_ID_BYTES, WriterLease, WriterStatus};
 

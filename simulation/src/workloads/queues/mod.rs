@@ -12,7 +12,7 @@ mod worker;
 use std::time::Duration;
 
 use parking_lot::MutexGuard;
-use quipu_sdk::{LogConfig, LogName, Queue, QueueConfig, QueueError};
+use quipu_sdk::{LogConfig, LogName, Queue, QueueConfig, QueueError, RetryOptions};
 
 use super::{Context, until_finish};
 use crate::checkers::queues::Queues;
@@ -113,7 +113,7 @@ impl<'a> Workload<'a> {
         loop {
             self.context.pause(SEND_BACK_PAUSE_MS).await;
             let limit = [None, Some(1), Some(3)][self.choose(3)];
-            let Ok(outcome) = queue.retry_dead_letters(limit).await else { continue };
+            let Ok(outcome) = queue.retry_dead_letters(RetryOptions::default().limit(limit)).await else { continue };
             *self.seen().sent_back.entry(position).or_default() += outcome.retried;
             if outcome.retried > 0 {
                 self.context.shared.recorder.mark(now(), "dead-letters-sent-back");

@@ -335,6 +335,10 @@ pub struct DeleteCursor {}
 /// A command to the queue whose position a cursor is. Level 2.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct QueueCommand {
+    /// The log's limit for the duration of a hold, as the leader knows it. Unset for none. The command
+    /// renews the queue's hold for this time.
+    #[prost(uint64, optional, tag = "8")]
+    pub max_hold_ms: ::core::option::Option<u64>,
     #[prost(oneof = "queue_command::Action", tags = "1, 2, 3, 4, 5, 6, 7")]
     pub action: ::core::option::Option<queue_command::Action>,
 }
@@ -352,9 +356,8 @@ pub mod queue_command {
         Delete(super::Blank),
         #[prost(message, tag = "5")]
         Work(super::QueueWork),
-        /// Ends the locks and delays whose time has passed, and trims the log if the queue does that.
         #[prost(message, tag = "6")]
-        Tend(super::Blank),
+        Tend(super::TendQueue),
         #[prost(message, tag = "7")]
         DeadLettersStored(super::DeadLettersStored),
     }
@@ -369,17 +372,14 @@ pub struct CreateQueue {
     pub config: ::core::option::Option<::quipu_protocol::v1::QueueConfig>,
     #[prost(message, optional, tag = "3")]
     pub start: ::core::option::Option<::quipu_protocol::v1::QueueStart>,
-    /// Duration of the queue's holds, ms.
-    #[prost(uint64, tag = "4")]
-    pub hold_ms: u64,
+    /// See Queue.
+    #[prost(fixed64, tag = "4")]
+    pub id: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AlterQueue {
     #[prost(message, optional, tag = "1")]
     pub change: ::core::option::Option<::quipu_protocol::v1::QueueConfig>,
-    /// Duration of the queue's holds, ms. Used only if the change turns them on.
-    #[prost(uint64, tag = "2")]
-    pub hold_ms: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SeekQueue {
@@ -388,6 +388,13 @@ pub struct SeekQueue {
     /// See CommitCursor.
     #[prost(uint64, tag = "2")]
     pub request_id: u64,
+}
+/// Ends the locks and delays whose time has passed.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TendQueue {
+    /// True if it also trims the log behind the finished jobs, provided that a queue does that.
+    #[prost(bool, tag = "1")]
+    pub trims: bool,
 }
 /// One step of a worker. Its parts are applied in the order of the fields.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -438,9 +445,9 @@ pub struct Queue {
     pub number: u64,
     #[prost(message, optional, tag = "2")]
     pub config: ::core::option::Option<::quipu_protocol::v1::QueueConfig>,
-    /// See CreateQueue.
-    #[prost(uint64, tag = "3")]
-    pub hold_ms: u64,
+    /// A random number, which the queue's dead letters carry. It stays the same in a restore.
+    #[prost(fixed64, tag = "3")]
+    pub id: u64,
     /// User that has chosen the dead-letter log, and whose permission the dead letters need.
     #[prost(string, tag = "4")]
     pub dead_letter_user: ::prost::alloc::string::String,
@@ -455,6 +462,9 @@ pub struct Queue {
     /// Log time at which the last job has become a dead letter that is kept, ms.
     #[prost(int64, optional, tag = "8")]
     pub last_dead_letter_at: ::core::option::Option<i64>,
+    /// No job from this offset on has lost a lock without its worker's answer.
+    #[prost(uint64, tag = "9")]
+    pub lost_locks_end: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UnfinishedJob {
@@ -490,6 +500,9 @@ pub struct JobLock {
     /// Log time at which it ends, ms.
     #[prost(int64, tag = "3")]
     pub until: i64,
+    /// Time for which a renewal extends it: the queue's lock time at the job's delivery, ms.
+    #[prost(uint64, tag = "4")]
+    pub duration_ms: u64,
 }
 /// A job that has to be written to the dead-letter log.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quipu_sdk::{QueueConfig, QueueName};
-use quipu_tests::{Cluster, within};
+use quipu_tests::{Cluster, eventually, within};
 
 use super::{add_jobs, create_queue, dead_letters, next, until, value, worker};
 
@@ -42,6 +42,7 @@ async fn copy_of_a_queue_goes_on_with_the_unfinished_jobs_and_has_its_own_dead_l
     assert_eq!(dead_letters(&cluster, &copy).await.len(), 2);
     cluster.quipu(["read", "drill.jobs.dead"]).succeeds().await.prints("rejected\nlocked\n");
     cluster.quipu(["read", "jobs.dead"]).succeeds().await.prints("rejected\n");
+    cluster.quipu(["queue", "retry", "drill.jobs"]).succeeds().await.shows("sent 2 dead letters");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -58,4 +59,44 @@ async fn restored_dead_letter_log_takes_the_letters_of_a_new_log_with_the_id_of_
     within(next(&worker(&queue, 1)).await.reject("")).await.expect("is confirmed");
     let letters = dead_letters(&cluster, &queue).await;
     assert!(letters.iter().map(|letter| &letter["value"]).eq(["rejected", "new"]), "{letters:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restored_dead_letters_are_not_sent_back_a_second_time() {
+    let cluster = Cluster::start(1).await;
+    let store = back_up_a_queue(&cluster).await;
+    cluster.quipu(["queue", "retry", "jobs"]).succeeds().await.shows("sent 1 dead letter");
+    within(cluster.client().delete_log(&"jobs.dead".parse().expect("a name"))).await.expect("is deleted");
+    cluster.quipu(["restore", "--store", path(&store), "jobs.dead"]).succeeds().await;
+
+    cluster.quipu(["queue", "retry", "jobs"]).is_refused().await.mentions("--from 1");
+    cluster.quipu(["queue", "retry", "jobs", "--from", "1"]).succeeds().await.shows("sent 0 dead letters");
+    cluster.quipu(["queue", "retry", "jobs"]).succeeds().await.shows("sent 0 dead letters");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn queue_does_not_trim_what_a_backup_may_still_need() {
+    let cluster = Cluster::start(1).await;
+    let mut queues = Vec::new();
+    for log in ["saved", "other"] {
+        cluster.create(log).await;
+        let config = QueueConfig::default().trim(true).lock(Duration::from_secs(2)).max_attempts(1);
+        queues.push(create_queue(&cluster, log, config).await);
+    }
+    let store = tempfile::tempdir().expect("a directory");
+    cluster.quipu(["backup", "create", "saved", "--store", path(&store)]).succeeds().await;
+
+    // The end of each lock needs an entry of the kind that also trims.
+    for queue in &queues {
+        add_jobs(&cluster, queue, ["silent"]).await;
+        let _silent = next(&worker(queue, 1)).await;
+        dead_letters(&cluster, queue).await;
+    }
+    let start_of = async |log| cluster.describe(log).await.range.start().get();
+    eventually(
+        "the other log is trimmed",
+        async || if start_of("other").await == 1 { Ok(()) } else { Err("it is not".into()) },
+    )
+    .await;
+    assert_eq!(start_of("saved").await, 0);
 }

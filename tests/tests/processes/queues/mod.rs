@@ -5,6 +5,7 @@ mod commands;
 mod monitoring;
 mod permissions;
 mod promises;
+mod retries;
 
 use std::collections::BTreeMap;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quipu_sdk::QueueConfig;
+use quipu_sdk::{QueueConfig, RetryOptions};
 use quipu_tests::{Cluster, http_get, within};
 
 use super::{add_jobs, create_queue, next, until, worker};
@@ -33,7 +33,7 @@ async fn console_metrics_and_doctor_show_waiting_and_locked_jobs_and_dead_letter
 
     let doctor = async || cluster.quipu(["doctor"]).run().await;
     doctor().await.shows("has had 1 dead letter").shows("quipu queue dead-letters jobs");
-    within(queue.retry_dead_letters(None)).await.expect("is sent back");
+    within(queue.retry_dead_letters(RetryOptions::default())).await.expect("is sent back");
     let after = doctor().await;
     assert!(!after.text().contains("dead letter"), "{after}");
 }

@@ -36,3 +36,18 @@ async fn settings_of_a_queue_need_their_own_permissions_and_dead_letters_stop_wi
     cluster.quipu(["queue", "alter", "jobs", "--dead-letter-log", "jobs.dead"]).succeeds().await;
     assert_eq!(dead_letters(&cluster, &queue).await.len(), 1);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn read_quota_holds_back_new_jobs_but_no_answers() {
+    let cluster = Secured::start(1).await;
+    cluster.create("jobs").await;
+    let queue = create_queue(&cluster, "jobs", QueueConfig::default()).await;
+    add_jobs(&cluster, &queue, ["x".repeat(500_000), "next".to_owned()]).await;
+    let create = ["user", "create", "ann", "--password-file", "-", "--read-rate", "1000"];
+    cluster.quipu(create).input(PASSWORD).succeeds().await;
+    cluster.quipu(["access", "grant", "ann", "read", "jobs"]).succeeds().await;
+
+    let _worker = cluster.quipu_as("ann", PASSWORD, ["queue", "work", "jobs", "--", "true"]).spawn();
+    let after = until(&queue, "the first job is accepted", |queue| queue.totals.accepted > 0).await;
+    assert_eq!((after.totals.accepted, after.waiting), (1, 1));
+}

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use quipu_sdk::{Compression, LogConfig, Offset, ProducerConfig, QueueConfig, QueueError, ReplicaState};
+use quipu_sdk::{
+    Client, ClientConfig, Compression, LogConfig, Offset, ProducerConfig, QueueConfig, QueueError, ReplicaState, system,
+};
 use quipu_tests::{Cluster, eventually, within};
 
 use super::{add_jobs, create_queue, dead_letters, next, until, value, worker};
@@ -214,4 +216,44 @@ async fn log_sleeps_while_workers_wait_and_wakes_for_a_job_and_for_the_end_of_a_
     within(job.release(Duration::from_secs(8), "")).await.expect("is confirmed");
     sleeps().await;
     assert_eq!(next(&worker).await.attempt(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn answer_outlasts_an_outage_that_its_lock_outlasts() {
+    let cluster = Cluster::start(1).await;
+    let log = cluster.create("jobs").await;
+    let queue = create_queue(&cluster, "jobs", QueueConfig::default().lock(HOUR)).await;
+    add_jobs(&cluster, &queue, ["done"]).await;
+    let impatient = ClientConfig::new([cluster.node(1).address()]).retry_timeout(Duration::from_secs(2));
+    let impatient = Client::new(impatient, system::environment()).expect("a client");
+    let worker = worker(&impatient.queue(&log, queue.name()), 1);
+    let job = next(&worker).await;
+
+    cluster.kill_all();
+    let confirmation = job.accept();
+    for _ in 0..2 {
+        within(impatient.list_logs()).await.expect_err("the client's time has passed");
+    }
+    cluster.start_all().await;
+    within(confirmation).await.expect("is confirmed");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn paused_worker_leaves_new_jobs_to_others_and_uses_up_none_of_their_attempts() {
+    let cluster = Cluster::start(1).await;
+    cluster.create("jobs").await;
+    let queue = create_queue(&cluster, "jobs", QueueConfig::default().lock(Duration::from_hours(1))).await;
+    add_jobs(&cluster, &queue, ["slow"]).await;
+    let stopping = worker(&queue, 4);
+    let slow = next(&stopping).await;
+
+    stopping.pause();
+    add_jobs(&cluster, &queue, ["a", "b", "c"]).await;
+    let other = worker(&queue, 3);
+    for _ in 0..3 {
+        let job = next(&other).await;
+        assert_eq!(job.attempt(), 1);
+        within(job.accept()).await.expect("is confirmed");
+    }
+    within(slow.accept()).await.expect("is confirmed");
 }

@@ -63,6 +63,8 @@ pub struct LogOptions {
     pub dead_letters: super::DeadLetterAccess,
     /// The decoded records of queues, which the log shares with the others of its node.
     pub job_pages: super::JobPages,
+    /// The logs that their queues must not trim for now, because a backup copies them.
+    pub trim_pauses: super::TrimPauses,
     /// Maximum size of the waiting batches in bytes. A single batch may always wait.
     pub append_queue_bytes: u64,
     /// Maximum number of waiting batches.
@@ -133,6 +135,7 @@ impl Default for LogOptions {
             archives: super::ArchiveAccess::default(),
             dead_letters: super::DeadLetterAccess::default(),
             job_pages: super::JobPages::default(),
+            trim_pauses: super::TrimPauses::default(),
             peer_space: None,
         }
     }

@@ -7,7 +7,7 @@
 use quipu_formats::stored::{self, queue_command::Action};
 use quipu_protocol::v1::{self, queue_start::At};
 use quipu_protocol::{CursorName, Offset, Timestamp};
-use quipu_raft::types::{Cursor, HoldState, QueueAnswer, QueueRefusal};
+use quipu_raft::types::{Cursor, CursorHold, HoldState, QueueAnswer, QueueRefusal};
 
 use super::{Cursors, Known, count_owned};
 use crate::log::isolation::LogRange;
@@ -31,6 +31,8 @@ pub(crate) struct QueueContext<'a> {
     pub(crate) range: LogRange,
     /// The log time.
     pub(crate) now: Timestamp,
+    /// Time for which the command renews the queue's hold, in ms.
+    pub(crate) hold_ms: u64,
 }
 
 impl Cursors {
@@ -137,7 +139,7 @@ impl Cursors {
         self.check_room_for_cursors(user, 1).map_err(QueueRefusal::Cursor)?;
         self.check_room_for_holds(user, config.hold().into()).map_err(QueueRefusal::Cursor)?;
 
-        let queue = Queue::new(self.new_number(), config, create.hold_ms, user, start);
+        let queue = Queue::new(self.new_number(), create.id, config, user, start);
         let cursor = Cursor { position: Some(start), owner: user.to_owned(), ..Cursor::default() };
         self.insert(name.to_owned(), Known { cursor, queue: Some(Box::new(queue)), ..Known::default() });
         self.use_queue(name, context, |_| ());
@@ -152,19 +154,17 @@ impl Cursors {
         context: QueueContext<'_>,
     ) -> Result<bool, QueueRefusal> {
         let change = alter.change.unwrap_or_default();
-        let config = self.existing_queue(name)?.config();
+        let queue = self.existing_queue(name)?;
         let begins_hold = change.hold() && !self.is_holding(name);
-        let is_changed = begins_hold || config.changed_by(&change) != *config;
+        let has_other_user = !change.dead_letter_log().is_empty() && queue.dead_letter_user() != context.user;
+        let is_changed = begins_hold || has_other_user || queue.config().changed_by(&change) != *queue.config();
         if begins_hold {
             let owner = &self.known[name].cursor.owner;
             self.check_room_for_holds(owner, 1).map_err(QueueRefusal::Cursor)?;
         }
         if change.hold.is_some() {
             // The next use of the queue begins a new hold, if the setting asks for one.
-            self.change_queue(name, |queue, cursor| {
-                queue.hold_ms = alter.hold_ms;
-                cursor.hold = None;
-            });
+            self.change_queue(name, |_, cursor| cursor.hold = None);
         }
         self.use_queue(name, context, |queue| queue.alter(&change, context.user));
         Ok(is_changed)
@@ -205,15 +205,15 @@ impl Cursors {
         let result = self.change_queue(name, |queue, cursor| {
             cursor.committed_at = context.now;
             if let Some(hold) = &mut cursor.hold {
-                hold.is_shared |= !context.user.is_empty() && context.user != cursor.owner;
+                hold.ms = context.hold_ms;
             }
             change(queue)
         });
         let Known { cursor, queue: Some(queue), .. } = &self.known[name] else { unreachable!("the queue exists") };
         let needs_hold = cursor.hold.is_none_or(|hold| !matches!(hold.state, HoldState::Active | HoldState::Released));
         if queue.config().hold() && needs_hold && self.check_room_for_holds(&cursor.owner, 1).is_ok() {
-            let hold_ms = queue.hold_ms;
-            let hold = self.new_hold(hold_ms);
+            // The jobs belong to all workers. So the hold does not yield to a trim once its owner is deleted.
+            let hold = CursorHold { is_shared: true, ..self.new_hold(context.hold_ms) };
             self.change_queue(name, |_, cursor| cursor.hold = Some(hold));
         }
         result

@@ -16,12 +16,11 @@ use quipu_formats::peer::StoreDeadLettersRequest;
 use quipu_formats::stored::commit_cursor::Expected;
 use quipu_formats::stored::{self, dead_letter::Cause};
 use quipu_protocol::batch::{self, BatchBuilder, BatchLimits, Compression, Header, Record};
-use quipu_protocol::queues::headers;
+use quipu_protocol::queues::{Addressee, headers};
 use quipu_protocol::{ConsumerGroupId, CursorName, LogConfig, LogName, Offset, QueueName, Timestamp, point};
 
 use super::proposals::{QueueAction, QueueCommands};
-use super::requests::is_for;
-use crate::log::job_pages::{Content, PageReader, size_of_record};
+use crate::log::job_pages::{Content, Fault, PageReader, size_of_record};
 use crate::log::queue::{Job, Queue, Stage};
 use crate::log::{AppendConditions, BatchRefusal, DeadLetterLog, LogReplica, LogView, Timestamps, check_batch};
 
@@ -31,13 +30,11 @@ const MAX_LETTERS: usize = 500;
 /// Maximum size of a batch with several dead letters, in bytes.
 const MAX_BATCH_BYTES: usize = 1 << 20;
 
-/// Prefix of the further headers that the dead letters of a share group have (KIP-1191).
-const KAFKA_HEADERS: &str = "__dlq.errors.";
-
 /// The oldest dead letters of a queue, as of one moment.
 pub(super) struct Unstored {
     queue: QueueName,
     number: u64,
+    id: u64,
     log: LogName,
     user: String,
     /// In the order of their sequences. Not empty.
@@ -64,6 +61,7 @@ impl Unstored {
             Some(Self {
                 queue: cursor.strip_prefix(CursorName::QUEUES)?.parse().ok()?,
                 number: queue.number,
+                id: queue.id,
                 log: queue.config().dead_letters_go_to().ok()??,
                 user: queue.dead_letter_user.clone(),
                 letters,
@@ -79,15 +77,16 @@ impl Letter {
     }
 
     /// Returns the record for the dead-letter log: the `job`, if it is readable, with headers for its origin and its end.
-    fn to_record(&self, job: Option<&Record>, source: &LogName, queue: &QueueName, now: Timestamp) -> Record {
+    fn to_record(&self, job: Option<&Record>, source: &LogName, origin: &Unstored, now: Timestamp) -> Record {
+        let queue = &origin.queue;
         let empty = Record { timestamp: now, key: None, value: None, headers: Vec::new() };
         let mut record = job.map_or(empty, |job| Record { timestamp: now, ..job.clone() });
-        let is_of_earlier_end = |key: &str| key.starts_with(headers::DEAD_LETTER) || key.starts_with(KAFKA_HEADERS);
-        record.headers.retain(|header| !is_of_earlier_end(&header.key) && header.key != headers::ONLY_QUEUE);
+        record.headers.retain(|header| !headers::is_added_by_queues(&header.key));
         let mut add =
             |key: &str, value: String| record.headers.push(Header { key: key.to_owned(), value: Some(value.into()) });
         add(headers::LOG, source.to_string());
         add(headers::QUEUE, queue.to_string());
+        add(headers::QUEUE_ID, origin.id.to_string());
         add(headers::OFFSET, self.offset.to_string());
         if let Some(job) = job {
             add(headers::TIMESTAMP, job.timestamp.get().to_string());
@@ -104,7 +103,7 @@ impl Letter {
         }
         if let Some(group) = queue.share_group() {
             for (name, value) in self.described_for_kafka(source, &group) {
-                add(&format!("{KAFKA_HEADERS}{name}"), value);
+                add(&format!("{}{name}", headers::KAFKA_DEAD_LETTER), value);
             }
         }
         record
@@ -180,16 +179,21 @@ impl DeadLetterSender<'_> {
     async fn read(&self, unstored: &Unstored, target: &DeadLetterLog) -> Result<(Vec<Record>, u64), String> {
         let max_bytes = max_batch_bytes(&target.config).min(MAX_BATCH_BYTES);
         let now = self.commands.clock.wall();
+        let addressee = Addressee { log: self.log.key().group, queue: &unstored.queue };
         let mut records = Vec::new();
         let mut bytes = 0;
         let mut end = 0;
         for letter in &unstored.letters {
             let page = self.pages.page(self.log, letter.offset).await;
             let page = page.map_err(|error| format!("the job at offset {} cannot be read: {error}", letter.offset))?;
-            let to_record = |job| letter.to_record(job, &target.source, &unstored.queue, now);
+            let to_record = |job| letter.to_record(job, &target.source, unstored, now);
             let record = match page.content(letter.offset) {
-                Content::Record(stored) if is_for(&unstored.queue, &stored.record) => {
+                Content::Record(stored) if addressee.gets(&stored.record) => {
                     Some(to_record(target.copies_jobs.then_some(&stored.record)))
+                }
+                // A letter without content would finish an intact job. So it waits until the job can be read.
+                Content::Unreadable(fault @ Fault::TooLarge) => {
+                    return Err(format!("the job at offset {} cannot be read: {fault}", letter.offset));
                 }
                 Content::Unreadable(_) => Some(to_record(None)),
                 Content::Record(_) | Content::Gap { .. } => None,

@@ -108,15 +108,16 @@ impl KeeperTask {
         let mut next_trim = Duration::ZERO;
         loop {
             applied.mark_unchanged();
-            let until_trim = next_trim.saturating_sub(clock.monotonic());
+            let paused_until = self.commands.waiting.options().trim_pauses.end_for(self.log.key().group);
+            let until_trim = next_trim.max(paused_until).saturating_sub(clock.monotonic());
             let (due, wait) = self.due_queues(until_trim);
             if !due.is_empty() {
-                if until_trim.is_zero() {
+                let tend = stored::TendQueue { trims: until_trim.is_zero() };
+                if tend.trims {
                     next_trim = clock.monotonic() + TRIM_INTERVAL;
                 }
                 // A failure needs no handling, because the queue is then still due.
-                join_all(due.iter().map(|cursor| self.commands.run(cursor, QueueAction::Tend(stored::Blank {}), "")))
-                    .await;
+                join_all(due.iter().map(|cursor| self.commands.run(cursor, QueueAction::Tend(tend), ""))).await;
             }
             // The pause also keeps a busy log from waking this task with each entry.
             let pause = wait.filter(|_| due.is_empty()).map_or(TIMER_INTERVAL, |wait| wait.min(TIMER_INTERVAL));

@@ -52,7 +52,8 @@ impl QueueCommands {
                 return Err(CommandError::NotLeader { leader: status.leader }.into());
             }
         }
-        let action = CursorAction::Queue(stored::QueueCommand { action: Some(action) });
+        let max_hold_ms = self.waiting.settings().borrow().max_hold_ms;
+        let action = CursorAction::Queue(stored::QueueCommand { action: Some(action), max_hold_ms });
         let command = stored::CursorCommand { cursor: cursor.to_owned(), action: Some(action), user: user.to_owned() };
         let now = self.clock.monotonic();
         match self.waiting.push_command(command, now, Some(now)).await? {

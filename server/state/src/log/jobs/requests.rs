@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use quipu_formats::stored;
 use quipu_protocol::batch::Record;
-use quipu_protocol::queues::{headers, shortened_reason};
+use quipu_protocol::queues::{Addressee, shortened_reason};
 use quipu_protocol::v1::{self, Acknowledgement, Verdict};
 use quipu_protocol::{Offset, QueueName, point};
 use quipu_raft::group::BarrierError;
@@ -78,11 +78,20 @@ struct Sorted {
 }
 
 impl LogReplica {
-    /// Creates, alters, moves or deletes a queue for `user`. Returns false if everything was as requested before.
+    /// Creates, alters, moves or deletes a queue for `user`. Returns false if everything was as requested before. A new
+    /// queue gets its id here.
     ///
     /// # Errors
     /// A refused command changes nothing. Each of them may be repeated, whatever the outcome of the first attempt.
-    pub async fn change_queue(&self, queue: &QueueName, action: QueueAction, user: &str) -> Result<bool, QueueError> {
+    pub async fn change_queue(
+        &self,
+        queue: &QueueName,
+        mut action: QueueAction,
+        user: &str,
+    ) -> Result<bool, QueueError> {
+        if let QueueAction::Create(create) = &mut action {
+            create.id = self.inner.environment.random.next();
+        }
         self.inner.keeper.expect_queues();
         match self.inner.queues.run(queue.cursor().as_str(), action, user).await? {
             QueueAnswer::Done { changed } => Ok(changed),
@@ -169,6 +178,7 @@ impl LogReplica {
     /// rejected. The records after `max_bytes`, or after a failed read, are returned to the queue.
     async fn sort(&self, queue: &QueueName, locked: &[LockedOffset], lock: u64, max_bytes: usize) -> Sorted {
         let reader = &self.inner.pages;
+        let addressee = Addressee { log: self.key().group, queue };
         let answer = |offset: Offset, verdict: Verdict| Acknowledgement {
             offset: offset.get(),
             lock,
@@ -192,7 +202,7 @@ impl LogReplica {
             };
             let mut used_end = offset.next();
             match page.content(offset) {
-                Content::Record(stored) if is_for(queue, &stored.record) => {
+                Content::Record(stored) if addressee.gets(&stored.record) => {
                     bytes += size_of_record(&stored.record);
                     if bytes > max_bytes && !sorted.jobs.is_empty() {
                         break;
@@ -200,13 +210,15 @@ impl LogReplica {
                     let record = stored.record.clone();
                     sorted.jobs.push(DeliveredJob { offset, attempt, record, has_append_time: stored.has_append_time });
                 }
-                Content::Unreadable(reason) => {
-                    let rejection =
-                        Acknowledgement { reason: shortened_reason(reason), ..answer(offset, Verdict::Reject) };
+                Content::Unreadable(fault) => {
+                    let rejection = Acknowledgement {
+                        reason: shortened_reason(&fault.to_string()),
+                        ..answer(offset, Verdict::Reject)
+                    };
                     sorted.correction.acknowledgements.push(rejection);
                 }
                 Content::Record(_) | Content::Gap { .. } => {
-                    used_end = end_of_gap(&page, offset, queue);
+                    used_end = end_of_gap(&page, offset, addressee);
                     sorted.correction.skipped.push(stored::OffsetSpan { start: offset.get(), end: used_end.get() });
                 }
             }
@@ -221,18 +233,12 @@ impl LogReplica {
     }
 }
 
-/// Returns true unless `record` is a dead letter that was sent back to another queue than `queue`.
-pub(super) fn is_for(queue: &QueueName, record: &Record) -> bool {
-    let addressed = record.headers.iter().find(|header| header.key == headers::ONLY_QUEUE);
-    addressed.is_none_or(|header| header.value.as_deref() == Some(queue.as_str().as_bytes()))
-}
-
-/// Returns the first offset from `offset` on at which `page` has a job for `queue`, or else the end of the page.
-fn end_of_gap(page: &Page, mut offset: Offset, queue: &QueueName) -> Offset {
+/// Returns the first offset from `offset` on at which `page` has a job for `addressee`, or else the end of the page.
+fn end_of_gap(page: &Page, mut offset: Offset, addressee: Addressee<'_>) -> Offset {
     while page.contains(offset) {
         offset = match page.content(offset) {
             Content::Gap { end } => end,
-            Content::Record(stored) if !is_for(queue, &stored.record) => offset.next(),
+            Content::Record(stored) if !addressee.gets(&stored.record) => offset.next(),
             Content::Record(_) | Content::Unreadable(_) => break,
         };
     }

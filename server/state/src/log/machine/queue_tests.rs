@@ -26,12 +26,7 @@ fn config() -> v1::QueueConfig {
 }
 
 fn creation(config: v1::QueueConfig) -> Action {
-    Action::Create(stored::CreateQueue {
-        requested: Some(config.clone()),
-        config: Some(config),
-        start: None,
-        hold_ms: u64::MAX,
-    })
+    Action::Create(stored::CreateQueue { requested: Some(config.clone()), config: Some(config), start: None, id: 77 })
 }
 
 fn verdict(offset: u64, verdict: Verdict) -> v1::Acknowledgement {
@@ -47,7 +42,11 @@ impl Story {
     }
 
     fn ask(&mut self, queue: &str, action: Action) -> Result<QueueAnswer, QueueRefusal> {
-        let command = of(queue, stored::cursor_command::Action::Queue(stored::QueueCommand { action: Some(action) }));
+        self.command(queue, stored::QueueCommand { action: Some(action), max_hold_ms: None })
+    }
+
+    fn command(&mut self, queue: &str, command: stored::QueueCommand) -> Result<QueueAnswer, QueueRefusal> {
+        let command = of(queue, stored::cursor_command::Action::Queue(command));
         let entry = stored::AppendBatches { commands: vec![command], ..Default::default() };
         let LogReply::Append(_, mut outcomes) = self.run(Command::Append(entry)) else { panic!("no outcomes") };
         let Ok(CursorAnswer::Queue(outcome)) = outcomes.remove(0) else { panic!("no outcome of a queue") };
@@ -74,7 +73,7 @@ impl Story {
     }
 
     fn tend(&mut self) {
-        self.ask(QUEUE, Action::Tend(stored::Blank {})).unwrap();
+        self.ask(QUEUE, Action::Tend(stored::TendQueue { trims: true })).unwrap();
     }
 
     fn queue(&self) -> v1::QueueDescription {
@@ -103,6 +102,39 @@ fn locked_job_goes_to_another_worker_only_after_its_lock_has_expired() {
     assert_eq!(story.answer(ANN, verdict(0, Verdict::Accept)), Outcome::NotLocked);
     assert_eq!(story.answer(ANN, verdict(1, Verdict::Accept)), Outcome::Applied);
     assert_eq!(story.answer(ANN, verdict(1, Verdict::Accept)), Outcome::Finished);
+}
+
+#[test]
+fn late_answer_never_passes_for_a_repeated_one() {
+    let mut story = Story::with_queue(config());
+    story.take(ANN, 2);
+    story.pass(LOCK_MS);
+    story.take(BOB, 2);
+    story.answer(BOB, verdict(0, Verdict::Accept));
+    story.pass(LOCK_MS);
+    assert_eq!(story.answer(ANN, verdict(0, Verdict::Reject)), Outcome::NotLocked, "another worker has accepted it");
+    assert_eq!(story.answer(BOB, verdict(1, Verdict::Accept)), Outcome::NotLocked, "it is a dead letter");
+}
+
+#[test]
+fn renewal_keeps_the_time_that_the_worker_knows_from_the_delivery() {
+    let mut story = Story::with_queue(config());
+    story.take(ANN, 1);
+    let change = Some(v1::QueueConfig { lock_ms: Some(100), ..Default::default() });
+    story.ask(QUEUE, Action::Alter(stored::AlterQueue { change })).unwrap();
+    for _ in 0..3 {
+        story.pass(LOCK_MS - 1);
+        assert_eq!(story.answer(ANN, verdict(0, Verdict::Renew)), Outcome::Applied);
+    }
+}
+
+#[test]
+fn hold_follows_the_present_limit_of_the_log_and_outlives_its_owner() {
+    let mut story = Story::new();
+    story.command(QUEUE, stored::QueueCommand { action: Some(creation(config())), max_hold_ms: Some(50) }).unwrap();
+    story.tend();
+    story.pass(100);
+    assert!(story.log.cursors().hold_of(QUEUE).is_some_and(|hold| hold.is_shared));
 }
 
 #[test]
@@ -248,7 +280,7 @@ fn forced_trim_is_counted_and_the_queue_holds_again_unless_it_was_released() {
     story.take(ANN, 1);
     assert_eq!(story.log.cursors().get(QUEUE).unwrap().hold.unwrap().state, HoldState::Released);
     let change = Some(v1::QueueConfig { hold: Some(true), ..Default::default() });
-    story.ask(QUEUE, Action::Alter(stored::AlterQueue { change, hold_ms: u64::MAX })).unwrap();
+    story.ask(QUEUE, Action::Alter(stored::AlterQueue { change })).unwrap();
     assert!(story.queue().is_holding);
 }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quipu_formats::stored::{self, queue_command::Action};
+use quipu_protocol::queues::RETRIED_ALL;
 use quipu_protocol::{ClusterLevel, CursorName, Offset, QueueName, v1};
 use quipu_raft::clocks::Stamp;
 use quipu_raft::machine::MachineError;
@@ -29,10 +30,11 @@ impl LogMachine {
         }
         let action = command.action.ok_or_else(|| unknown(COMMAND))?;
         check(name, &action).map_err(|error| MachineError::new(COMMAND, error.message))?;
-        let tends = matches!(action, Action::Tend(_));
-        let context = QueueContext { user, range: self.log_range(), now: self.time.now() };
+        let trims = matches!(action, Action::Tend(stored::TendQueue { trims: true }));
+        let hold_ms = command.max_hold_ms.unwrap_or(u64::MAX);
+        let context = QueueContext { user, range: self.log_range(), now: self.time.now(), hold_ms };
         let outcome = self.cursors.run_queue(name, action, context);
-        if tends && let Some(to) = self.finished_before() {
+        if trims && let Some(to) = self.finished_before() {
             self.trim(&stored::Trim { to: to.get(), on_holds: stored::OnHolds::Stop.into(), ..Default::default() });
         }
         Ok(outcome)
@@ -86,8 +88,8 @@ impl LogMachine {
         let mut descriptions = Vec::new();
         for (cursor, queue) in self.cursors.queues() {
             let name = cursor.strip_prefix(CursorName::QUEUES).unwrap_or(cursor);
-            let retried_at =
-                self.cursors.get(&format!("{}{name}", CursorName::RETRIED)).map(|retried| retried.committed_at);
+            let retried = self.cursors.get(&format!("{}{name}", CursorName::RETRIED));
+            let retried_at = retried.filter(|retried| retried.metadata == RETRIED_ALL).map(|all| all.committed_at);
             let unretried_at = queue.last_dead_letter_at.filter(|died_at| Some(*died_at) > retried_at);
             descriptions.push(v1::QueueDescription {
                 name: name.to_owned(),

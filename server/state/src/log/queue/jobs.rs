@@ -30,8 +30,8 @@ pub(in crate::log) enum Stage {
     Ready,
     /// It waits for the end of its delay.
     Delayed { until: Timestamp },
-    /// It waits for its worker's answer.
-    Locked { holder: Holder, until: Timestamp },
+    /// It waits for its worker's answer. A renewal extends the lock by `duration_ms`, which the worker knows from the delivery.
+    Locked { holder: Holder, until: Timestamp, duration_ms: u64 },
     /// It waits to be written to the dead-letter log.
     Dead { sequence: u64, cause: Cause, reason: String },
 }
@@ -59,7 +59,7 @@ impl Jobs {
             Stage::Delayed { until } => {
                 self.timers.insert((until, offset));
             }
-            Stage::Locked { holder, until } => {
+            Stage::Locked { holder, until, .. } => {
                 self.timers.insert((until, offset));
                 self.locked.insert((holder, offset));
             }
@@ -77,7 +77,7 @@ impl Jobs {
         let was_indexed = match job.stage {
             Stage::Ready => self.ready.remove(&offset),
             Stage::Delayed { until } => self.timers.remove(&(until, offset)),
-            Stage::Locked { holder, until } => {
+            Stage::Locked { holder, until, .. } => {
                 self.timers.remove(&(until, offset));
                 self.locked.remove(&(holder, offset))
             }

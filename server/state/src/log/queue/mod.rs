@@ -41,12 +41,15 @@ pub struct Queue {
     pub(super) number: u64,
     /// All settings.
     pub(super) config: v1::QueueConfig,
-    /// Duration of the queue's holds, in ms.
-    pub(super) hold_ms: u64,
+    /// Marks the queue's dead letters as its own. Unlike `number`, it stays the same in a restore.
+    pub(super) id: u64,
     /// User that has chosen the dead-letter log; empty without access control.
     pub(super) dead_letter_user: String,
     /// First offset that was never delivered.
     next: Offset,
+    /// No job from this offset on has lost a lock without its worker's answer. If such a job is finished, a worker that
+    /// repeats its answer therefore knows that the first attempt has done that.
+    lost_locks_end: Offset,
     jobs: Jobs,
     totals: v1::QueueTotals,
     /// Log time at which the last job has become a dead letter that is kept.
@@ -64,13 +67,14 @@ pub(super) struct Supply {
 
 impl Queue {
     /// Creates a queue whose first job is at `start`.
-    pub(super) fn new(number: u64, config: v1::QueueConfig, hold_ms: u64, user: &str, start: Offset) -> Self {
+    pub(super) fn new(number: u64, id: u64, config: v1::QueueConfig, user: &str, start: Offset) -> Self {
         Self {
             number,
             config,
-            hold_ms,
+            id,
             dead_letter_user: user.to_owned(),
             next: start,
+            lost_locks_end: start,
             jobs: Jobs::default(),
             totals: v1::QueueTotals::default(),
             last_dead_letter_at: None,
@@ -158,6 +162,7 @@ impl Queue {
     pub(super) fn seek(&mut self, start: Offset) {
         assert_eq!(self.jobs.dead().len(), 0, "a seek loses no dead letters");
         self.next = start;
+        self.lost_locks_end = start;
         self.jobs = Jobs::default();
     }
 
@@ -166,8 +171,11 @@ impl Queue {
         let trimmed: Vec<Offset> = self.jobs.within(Offset::ZERO..start).map(|(offset, _)| offset).collect();
         let undelivered = start.get().saturating_sub(self.next.get());
         self.totals.trimmed = self.totals.trimmed.saturating_add(trimmed.len() as u64 + undelivered);
-        for offset in trimmed {
-            self.jobs.remove(offset);
+        for offset in &trimmed {
+            self.jobs.remove(*offset);
+        }
+        if !trimmed.is_empty() {
+            self.lost_locks_end = self.lost_locks_end.max(start);
         }
         self.next = self.next.max(start);
     }
@@ -176,6 +184,7 @@ impl Queue {
     pub(super) fn describe(&self, supply: Supply) -> v1::QueueDescription {
         let undelivered = self.undelivered(supply);
         v1::QueueDescription {
+            id: self.id,
             config: Some(self.config.clone()),
             position: self.position().get(),
             waiting: self.jobs.ready().len() as u64 + undelivered,

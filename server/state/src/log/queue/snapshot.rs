@@ -18,9 +18,10 @@ impl Queue {
         stored::Queue {
             number: self.number,
             config: Some(self.config.clone()),
-            hold_ms: self.hold_ms,
+            id: self.id,
             dead_letter_user: self.dead_letter_user.clone(),
             next: self.next.get(),
+            lost_locks_end: self.lost_locks_end.get(),
             unfinished: self.jobs.all().map(|(offset, job)| encode(offset, job)).collect(),
             totals: Some(self.totals),
             last_dead_letter_at: self.last_dead_letter_at.map(Timestamp::get),
@@ -80,14 +81,16 @@ impl Queue {
             return Err(refuse("it has dead letters, and no log for them"));
         }
         let last_dead_letter_at = queue.last_dead_letter_at.map(Timestamp::new);
-        let stored::Queue { number, hold_ms, dead_letter_user, .. } = queue;
-        Ok(Self { number, config, hold_ms, dead_letter_user, next, jobs, totals, last_dead_letter_at })
+        let lost_locks_end = Offset::new(queue.lost_locks_end);
+        let stored::Queue { number, id, dead_letter_user, .. } = queue;
+        Ok(Self { number, config, id, dead_letter_user, next, lost_locks_end, jobs, totals, last_dead_letter_at })
     }
 }
 
 /// Adapts a queue of a backup to a restored log that has `range`, and returns the queue's position. `user` restores it.
 pub(in crate::log) fn adopt(queue: &mut stored::Queue, range: OffsetRange, user: &str) -> Offset {
     queue.next = queue.next.clamp(range.start().get(), range.end().get());
+    queue.lost_locks_end = queue.next;
     queue.unfinished.retain(|job| range.contains(Offset::new(job.offset)));
     user.clone_into(&mut queue.dead_letter_user);
     Offset::new(queue.unfinished.first().map_or(queue.next, |job| job.offset))
@@ -97,8 +100,13 @@ fn encode(offset: Offset, job: &Job) -> stored::UnfinishedJob {
     let stage = match &job.stage {
         Stage::Ready => None,
         Stage::Delayed { until } => Some(unfinished_job::Stage::DelayedUntil(until.get())),
-        Stage::Locked { holder, until } => {
-            let lock = stored::JobLock { worker: holder.worker, lock: holder.lock, until: until.get() };
+        Stage::Locked { holder, until, duration_ms } => {
+            let lock = stored::JobLock {
+                worker: holder.worker,
+                lock: holder.lock,
+                until: until.get(),
+                duration_ms: *duration_ms,
+            };
             Some(unfinished_job::Stage::Locked(lock))
         }
         Stage::Dead { sequence, cause, reason } => {
@@ -113,8 +121,8 @@ fn decode(job: stored::UnfinishedJob) -> Result<Job, MachineError> {
     let stage = match job.stage {
         None => Stage::Ready,
         Some(unfinished_job::Stage::DelayedUntil(until)) => Stage::Delayed { until: Timestamp::new(until) },
-        Some(unfinished_job::Stage::Locked(stored::JobLock { worker, lock, until })) => {
-            Stage::Locked { holder: Holder { worker, lock }, until: Timestamp::new(until) }
+        Some(unfinished_job::Stage::Locked(stored::JobLock { worker, lock, until, duration_ms })) => {
+            Stage::Locked { holder: Holder { worker, lock }, until: Timestamp::new(until), duration_ms }
         }
         Some(unfinished_job::Stage::Dead(stored::DeadLetter { sequence, cause, reason })) => {
             if reason.len() > MAX_REASON_BYTES {

@@ -29,6 +29,7 @@ impl Queue {
             let answer = Acknowledgement { verdict: work.remaining, ..Acknowledgement::default() };
             let remaining: Vec<Offset> = self.jobs.locked_for_worker(work.worker).collect();
             for offset in remaining {
+                self.on_lock_lost(offset);
                 self.answer(offset, &answer, now);
             }
         }
@@ -47,6 +48,7 @@ impl Queue {
             let was_locked = matches!(stage, Stage::Locked { .. });
             if was_locked {
                 point!("job-lock-expired");
+                self.on_lock_lost(offset);
             }
             if was_locked && attempts >= self.config.max_attempts() {
                 self.give_up(offset, attempts, Cause::TimedOut, "", now);
@@ -54,6 +56,11 @@ impl Queue {
                 self.jobs.insert(offset, Job { attempts, stage: Stage::Ready });
             }
         }
+    }
+
+    /// Records that the lock of the job at `offset` ends without an answer that names the job.
+    fn on_lock_lost(&mut self, offset: Offset) {
+        self.lost_locks_end = self.lost_locks_end.max(offset.next());
     }
 
     /// Finishes `offsets`, which have no record for this queue. Dead letters among them keep their place in the sequence.
@@ -111,7 +118,7 @@ impl Queue {
         }
         if locked == offsets.end.since(offsets.start) {
             Outcome::Applied
-        } else if locked == 0 {
+        } else if locked == 0 && offsets.start >= self.lost_locks_end {
             Outcome::Finished
         } else {
             Outcome::NotLocked
@@ -121,7 +128,9 @@ impl Queue {
     /// Applies the verdict of `answer` to the locked job at `offset`.
     fn answer(&mut self, offset: Offset, answer: &Acknowledgement, now: Timestamp) {
         let Job { attempts, stage } = self.jobs.remove(offset);
-        let Stage::Locked { holder, .. } = stage else { panic!("the job at {offset} is answered without a lock") };
+        let Stage::Locked { holder, duration_ms, .. } = stage else {
+            panic!("the job at {offset} is answered without a lock")
+        };
         match answer.verdict() {
             Verdict::Accept => self.totals.accepted += 1,
             Verdict::Reject => self.give_up(offset, attempts, Cause::Rejected, &answer.reason, now),
@@ -133,7 +142,7 @@ impl Queue {
                 self.jobs.insert(offset, Job { attempts, stage });
             }
             Verdict::Release => self.jobs.insert(offset, Job { attempts, stage: Stage::Ready }),
-            Verdict::Renew => self.jobs.insert(offset, Job { attempts, stage: self.locked_for(holder, now) }),
+            Verdict::Renew => self.jobs.insert(offset, Job { attempts, stage: locked_for(holder, duration_ms, now) }),
             Verdict::Return => {
                 self.jobs.insert(offset, Job { attempts: attempts.saturating_sub(1), stage: Stage::Ready });
             }
@@ -157,6 +166,7 @@ impl Queue {
     /// Locks up to `max_jobs` offsets for `holder`: first the ready jobs, then new ones. If the request was applied
     /// before, renews and returns its locks instead.
     fn lock(&mut self, holder: Holder, max_jobs: usize, supply: Supply, now: Timestamp) -> Vec<LockedOffset> {
+        let stage = locked_for(holder, self.config.lock_ms(), now);
         let is_repeated = self.has_locks_of(holder);
         let known: Vec<Offset> = if is_repeated {
             self.jobs.locked_for(holder).take(max_jobs).collect()
@@ -172,7 +182,7 @@ impl Queue {
                 self.totals.redelivered += u64::from(attempts > 0);
                 attempts = attempts.saturating_add(1);
             }
-            self.jobs.insert(offset, Job { attempts, stage: self.locked_for(holder, now) });
+            self.jobs.insert(offset, Job { attempts, stage: stage.clone() });
             locked.push(LockedOffset { offset, attempt: attempts });
         }
         if is_repeated {
@@ -182,16 +192,16 @@ impl Queue {
         for _ in 0..new_jobs {
             let offset = self.next;
             self.next = offset.next();
-            self.jobs.insert(offset, Job { attempts: 1, stage: self.locked_for(holder, now) });
+            self.jobs.insert(offset, Job { attempts: 1, stage: stage.clone() });
             locked.push(LockedOffset { offset, attempt: 1 });
         }
         locked
     }
+}
 
-    /// Returns the stage of a job whose lock begins at `now`.
-    fn locked_for(&self, holder: Holder, now: Timestamp) -> Stage {
-        Stage::Locked { holder, until: after(now, self.config.lock_ms()) }
-    }
+/// Returns the stage of a job whose lock begins at `now`.
+fn locked_for(holder: Holder, duration_ms: u64, now: Timestamp) -> Stage {
+    Stage::Locked { holder, until: after(now, duration_ms), duration_ms }
 }
 
 /// The offsets that `answer` is for. No log reaches the largest offset, at which they are cut off.

@@ -1,0 +1,55 @@
+//! Adapts the queues of a log in a backup to the cluster into which they are restored.
+
+use quipu_formats::stored;
+use quipu_protocol::{CursorName, LogName, QueueName, v1};
+
+use crate::services::group_settings::adopt_settings_of_queue;
+use crate::services::parse;
+use crate::services::permit::Permit;
+
+/// Prepares the `saved` state of a log for its import. The restore puts `prefix` before the names of logs and groups.
+///
+/// 1. The counts of dead letters are left out. They are named after ids of the former cluster. If a new log got such an
+///    id, its first dead letters would pass for stored ones.
+/// 2. Dead-letter logs and share groups get the prefix, so that the copy of a queue shares nothing with its original.
+/// 3. A share group without settings gets those of its queue.
+pub(in crate::services) async fn prepare_restore(
+    permit: &Permit,
+    saved: &mut stored::LogState,
+    prefix: &str,
+) -> Result<(), v1::Error> {
+    saved.cursors.retain(|cursor| !CursorName::counts_dead_letters(&cursor.name));
+    if saved.cursors.iter().all(|cursor| cursor.queue.is_none()) {
+        return Ok(());
+    }
+    for cursor in &mut saved.cursors {
+        rename_share_group(cursor, prefix)?;
+        let Some(config) = cursor.queue.as_mut().and_then(|queue| queue.config.as_mut()) else { continue };
+        if let Some(original) = config.dead_letters_go_to()? {
+            let renamed: LogName = parse("prefix", &format!("{prefix}{original}"))?;
+            config.dead_letter_log = Some(renamed.to_string());
+        }
+        let queue = queue_after(CursorName::QUEUES, &cursor.name);
+        if let Some(group) = queue.and_then(|queue| queue.share_group()) {
+            adopt_settings_of_queue(permit, &group, config).await?;
+        }
+    }
+    saved.cursors.sort_by(|one, other| one.name.cmp(&other.name));
+    Ok(())
+}
+
+/// Puts `prefix` before the id of the group, if `cursor` belongs to the queue of a share group.
+fn rename_share_group(cursor: &mut stored::Cursor, prefix: &str) -> Result<(), v1::Error> {
+    for kind in [CursorName::QUEUES, CursorName::RETRIED] {
+        if let Some(group) = queue_after(kind, &cursor.name).and_then(|queue| queue.share_group()) {
+            let renamed: QueueName = parse("prefix", &format!("{}{prefix}{group}", QueueName::SHARE_GROUPS))?;
+            cursor.name = format!("{kind}{renamed}");
+        }
+    }
+    Ok(())
+}
+
+/// Returns the name of a queue, if the name of `cursor` consists of `kind` and such a name.
+fn queue_after(kind: &str, cursor: &str) -> Option<QueueName> {
+    cursor.strip_prefix(kind)?.parse().ok()
+}
