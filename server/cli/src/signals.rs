@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use quipu_protocol::environment::Clock;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -15,6 +16,8 @@ const SAME_REQUEST: Duration = Duration::from_millis(200);
 pub struct Signals {
     interrupt: Signal,
     terminate: Signal,
+    /// SIGHUP, if it is a request to end too.
+    hangup: Option<Signal>,
     clock: Arc<dyn Clock>,
     /// Time of the last request.
     requested_at: Option<Duration>,
@@ -32,7 +35,13 @@ impl Signals {
     fn with_clock(clock: Arc<dyn Clock>) -> io::Result<Self> {
         let interrupt = signal(SignalKind::interrupt())?;
         let terminate = signal(SignalKind::terminate())?;
-        Ok(Self { interrupt, terminate, clock, requested_at: None })
+        Ok(Self { interrupt, terminate, hangup: None, clock, requested_at: None })
+    }
+
+    /// Also handles SIGHUP, which the end of a terminal sends, unless the process was told to ignore it, as by `nohup`.
+    pub(crate) fn with_hangups(self) -> io::Result<Self> {
+        let hangup = if ignores_hangups() { None } else { Some(signal(SignalKind::hangup())?) };
+        Ok(Self { hangup, ..self })
     }
 
     /// Waits for the next request to end, and returns the name of its signal. Cancel safe.
@@ -42,6 +51,7 @@ impl Signals {
                 biased;
                 _ = self.interrupt.recv() => "SIGINT",
                 _ = self.terminate.recv() => "SIGTERM",
+                Some(_) = OptionFuture::from(self.hangup.as_mut().map(Signal::recv)) => "SIGHUP",
             };
             let now = self.clock.monotonic();
             if self.requested_at.is_none_or(|at| now.saturating_sub(at) >= SAME_REQUEST) {
@@ -50,6 +60,13 @@ impl Signals {
             }
         }
     }
+}
+
+/// Returns true if the process ignores SIGHUP. Linux lists the ignored signals as a mask, whose lowest bit is SIGHUP.
+fn ignores_hangups() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 != 0)
 }
 
 /// Calls `give_up` on a thread of its own if the process still runs `grace` after a request to end.

@@ -1,15 +1,16 @@
 //! One run of the program that `quipu queue work` starts for a job.
 
 use std::ffi::{OsStr, OsString};
-use std::io::{self, Write as _};
+use std::fs::File;
+use std::io::{self, Seek as _, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{ExitStatus, Stdio};
 
-use futures_util::FutureExt as _;
-use quipu_sdk::{Bytes, Job, Queue};
+use quipu_sdk::{Job, Queue};
+use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::process::{Pid, Signal, kill_process_group};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::AsyncReadExt as _;
 use tokio::process::{Child, Command};
 
 /// Maximum size of a key that the program gets, in bytes. A system limits the size of a process's environment.
@@ -18,12 +19,14 @@ const MAX_KEY_BYTES: usize = 4 << 10;
 /// Number of the last bytes of standard error that are searched for the reason of a failure.
 const ERROR_TAIL_BYTES: usize = 1 << 10;
 
-/// A running program. Dropping it kills the program, and the processes that it has started.
+/// A running program. Unless it has succeeded, dropping it kills the program and the processes that it has started. They
+/// would otherwise run beside the job's next attempt.
 ///
 /// It has a process group of its own, so that Ctrl-C reaches only the worker, which lets its jobs finish.
 pub(super) struct Program {
     child: Child,
-    input: Bytes,
+    /// Its process group; `None` once that needs no killing.
+    group: Option<Pid>,
 }
 
 /// The end of a program.
@@ -38,7 +41,8 @@ impl Program {
     pub(super) fn start(command: &[OsString], queue: &Queue, job: &Job) -> io::Result<Self> {
         let (program, arguments) = command.split_first().expect("the command line requires a program");
         let mut command = Command::new(program);
-        command.args(arguments).stdin(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
+        let input = file_with(job.value.as_deref().unwrap_or_default())?;
+        command.args(arguments).stdin(input).stderr(Stdio::piped()).process_group(0);
         command.env("JOB_LOG", queue.log().as_str());
         command.env("JOB_QUEUE", queue.name().as_str());
         command.env("JOB_OFFSET", job.offset.to_string());
@@ -47,21 +51,14 @@ impl Program {
             Some(key) => command.env("JOB_KEY", OsStr::from_bytes(key)),
             None => command.env_remove("JOB_KEY"),
         };
-        Ok(Self { child: command.spawn()?, input: job.value.clone().unwrap_or_default() })
+        let child = command.spawn()?;
+        let group = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
+        Ok(Self { child, group })
     }
 
-    /// Writes the job's value to the program, passes its standard error on, and waits for its end.
+    /// Passes the program's standard error on, and waits for its end.
     pub(super) async fn wait(&mut self) -> io::Result<Exit> {
-        let mut stdin = self.child.stdin.take().expect("standard input is a pipe");
         let mut stderr = self.child.stderr.take().expect("standard error is a pipe");
-        let input = &self.input;
-        let mut feed = Box::pin(
-            async move {
-                // A program need not read its input.
-                let _ = stdin.write_all(input).await;
-            }
-            .fuse(),
-        );
         let mut tail = Vec::new();
         let mut buffer = [0; 8 << 10];
         let mut is_open = true;
@@ -72,12 +69,14 @@ impl Program {
                 biased;
                 read = stderr.read(&mut buffer), if is_open => match read {
                     Ok(0) | Err(_) => is_open = false,
-                    Ok(length) => pass_on(&buffer[..length], &mut tail),
+                    Ok(length) => pass_on(&buffer[..length], &mut tail).await,
                 },
                 status = self.child.wait() => break status?,
-                () = &mut feed => {}
             }
         };
+        if status.success() {
+            self.group = None;
+        }
         let tail = String::from_utf8_lossy(&tail);
         let last_error = tail.lines().map(str::trim).rfind(|line| !line.is_empty()).unwrap_or_default();
         Ok(Exit { status, last_error: last_error.replace(char::is_control, " ") })
@@ -86,9 +85,7 @@ impl Program {
 
 impl Drop for Program {
     fn drop(&mut self) {
-        // The child has an id until its end was awaited. Afterwards another process may get that id.
-        let group = self.child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
-        if let Some(group) = group {
+        if let Some(group) = self.group {
             // The processes may have ended by themselves.
             let _ = kill_process_group(group, Signal::KILL);
         }
@@ -111,10 +108,25 @@ impl Exit {
     }
 }
 
+/// Returns a file in memory that contains `value`. Through a pipe, a program would get a part of its job and a normal end of
+/// input if the worker died.
+fn file_with(value: &[u8]) -> io::Result<File> {
+    let mut file = File::from(memfd_create("job", MemfdFlags::CLOEXEC)?);
+    file.write_all(value)?;
+    file.rewind()?;
+    Ok(file)
+}
+
 /// Writes `bytes` to standard error, and keeps the last ones in `tail`.
-fn pass_on(bytes: &[u8], tail: &mut Vec<u8>) {
-    // The job does not depend on anybody reading that.
-    let _ = io::stderr().write_all(bytes);
+async fn pass_on(bytes: &[u8], tail: &mut Vec<u8>) {
     tail.extend_from_slice(bytes);
     tail.drain(..tail.len().saturating_sub(ERROR_TAIL_BYTES));
+    write_to_standard_error(bytes.to_vec()).await;
+}
+
+/// Writes `bytes` to standard error. If nobody reads that, only the caller waits, and the locks of all jobs are still renewed.
+#[expect(clippy::disallowed_methods, reason = "the command line is not simulated")]
+pub(super) async fn write_to_standard_error(bytes: Vec<u8>) {
+    // No job depends on the outcome.
+    let _ = tokio::task::spawn_blocking(move || io::stderr().write_all(&bytes)).await;
 }

@@ -7,6 +7,7 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::Args;
+use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use quipu_admin::failure::{Failure, with_causes};
 use quipu_output::counted;
@@ -15,7 +16,7 @@ use quipu_sdk::units::{duration_text, parse_duration};
 use quipu_sdk::{Client, Confirmation, Environment, Job, Offset, Queue, QueueError, Worker, WorkerConfig};
 use tokio_util::sync::CancellationToken;
 
-use super::program::{Exit, Program};
+use super::program::{Exit, Program, write_to_standard_error};
 use super::target::Target;
 use crate::report;
 use crate::signals::Signals;
@@ -94,7 +95,8 @@ enum End {
 }
 
 pub(super) async fn run(arguments: &WorkArguments, client: &Client, environment: &Environment) -> Result<(), Failure> {
-    let mut signals = Signals::listen().map_err(|error| Failure::system("handle signals", &error))?;
+    let mut signals =
+        Signals::listen().and_then(Signals::with_hangups).map_err(|error| Failure::system("handle signals", &error))?;
     let queue = arguments.target.open(client)?;
     let run = Run {
         arguments,
@@ -132,7 +134,18 @@ pub(super) async fn run(arguments: &WorkArguments, client: &Client, environment:
 impl Run<'_> {
     /// Works on one job after the other. An error of a slot stops all of them.
     async fn slot(&self) -> Result<(), Failure> {
-        let _stop_others = self.stop.drop_guard_ref();
+        let outcome = self.work_until_stopped().await;
+        self.stop_slots();
+        outcome
+    }
+
+    /// Lets no further job begin, and leaves all new jobs to other workers.
+    fn stop_slots(&self) {
+        self.stop.cancel();
+        self.worker.pause();
+    }
+
+    async fn work_until_stopped(&self) -> Result<(), Failure> {
         while let Some(next) = self.stop.run_until_cancelled(self.worker.next()).await {
             let job = match next {
                 Ok(job) => job,
@@ -167,7 +180,7 @@ impl Run<'_> {
             End::Exited(exit) if exit.status.code() == Some(REJECT_CODE) => {
                 self.failed.update(|failed| failed + 1);
                 if self.confirm(offset, job.reject(&exit.reason())).await {
-                    report(&format!("job {offset} is a dead letter: {}", exit.summary()));
+                    tell(&format!("job {offset} is a dead letter: {}", exit.summary())).await;
                 }
             }
             End::Exited(exit) => self.release(job, &exit.summary(), &exit.reason()).await,
@@ -175,7 +188,7 @@ impl Run<'_> {
                 let reason = format!("killed after {}", duration_text(limit));
                 self.release(job, &reason, &reason).await;
             }
-            End::LockLost(error) => report(&format!("killed the program of job {offset}: {}", with_causes(&error))),
+            End::LockLost(error) => tell(&format!("killed the program of job {offset}: {}", with_causes(&error))).await,
             End::Aborted => drop(job.give_back()),
         }
         Ok(())
@@ -219,7 +232,7 @@ impl Run<'_> {
             )
         };
         if self.confirm(offset, job.release(delay, reason)).await {
-            report(&message);
+            tell(&message).await;
         }
     }
 
@@ -230,17 +243,19 @@ impl Run<'_> {
             Some(Err(error)) => with_causes(&error),
             None => "its answer is not confirmed".to_owned(),
         };
-        report(&format!("job {offset} may run again: {problem}"));
+        tell(&format!("job {offset} may run again: {problem}")).await;
         false
     }
 
     /// Stops the slots at the first signal, and aborts them at the second.
     async fn follow(&self, signals: &mut Signals) -> std::convert::Infallible {
         signals.next().await;
-        self.stop.cancel();
+        self.stop_slots();
         if self.busy.get() > 0 {
             let running = counted(self.busy.get().into(), "running job", "running jobs");
-            report(&format!("waiting for {running}; press Ctrl-C again to kill and hand back what runs"));
+            let message = format!("waiting for {running}; press Ctrl-C again to kill and hand back what runs");
+            // The first poll begins the write. The second signal must not wait for its end.
+            tell(&message).now_or_never();
         }
         signals.next().await;
         self.abort.cancel();
@@ -249,15 +264,28 @@ impl Run<'_> {
 
     /// Stops the slots once the queue has no unfinished job.
     async fn stop_when_empty(&self) -> std::convert::Infallible {
+        let mut has_told = false;
         while !self.stop.is_cancelled() {
             // The slots meet the same errors, and report them.
-            if self.busy.get() == 0 && self.queue.describe().await.is_ok_and(|queue| queue.unfinished() == 0) {
-                self.stop.cancel();
+            if self.busy.get() == 0
+                && let Ok(queue) = self.queue.describe().await
+            {
+                if queue.unfinished() == 0 {
+                    self.stop_slots();
+                } else if let Some(problem) = queue.dead_letter_problem.filter(|_| !has_told) {
+                    has_told = true;
+                    tell(&format!("waiting for dead letters that cannot be stored: {problem}")).await;
+                }
             }
             self.clock.sleep(EMPTY_CHECK_INTERVAL).await;
         }
         std::future::pending().await
     }
+}
+
+/// Same as [`report`], but it never keeps other slots from renewing their locks.
+async fn tell(message: &str) {
+    write_to_standard_error(format!("quipu: {message}\n").into_bytes()).await;
 }
 
 /// Returns the time between the failed `attempt`, which counts from 1, and the next one.

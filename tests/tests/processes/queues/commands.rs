@@ -108,6 +108,7 @@ async fn queue_is_altered_moved_and_deleted_only_as_confirmed() {
     let waiting =
         async || cluster.quipu(["queue", "list", "jobs", "--json"]).succeeds().await.json()["waiting"].clone();
     assert_eq!(waiting().await, 0);
+    cluster.quipu(["queue", "delete", "jobs"]).run().await.exits_with(2).mentions("runs them again");
     cluster.quipu(["queue", "seek", "jobs", "--to", "start"]).run().await.exits_with(2).mentions("--yes");
     cluster.quipu(["queue", "seek", "jobs", "--to", "start", "--yes"]).succeeds().await;
     assert_eq!(waiting().await, 1);
@@ -122,8 +123,31 @@ async fn queue_is_altered_moved_and_deleted_only_as_confirmed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn queue_of_a_share_group_refuses_settings_that_the_group_would_undo() {
     let cluster = Cluster::start(1).await;
-    cluster.quipu(["queue", "create", "jobs", "--queue", "share/senders"]).succeeds().await;
-    let alter = |flag, value| cluster.quipu(["queue", "alter", "jobs", "--queue", "share/senders", flag, value]);
+    cluster.quipu(["queue", "create", "jobs", "--name", "share/senders"]).succeeds().await;
+    let alter = |flag, value| cluster.quipu(["queue", "alter", "jobs", "--name", "share/senders", flag, value]);
     alter("--lock", "1m").is_refused().await.mentions("--entity-type groups --entity-name senders");
     alter("--hold", "on").succeeds().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hangup_lets_the_running_job_finish() {
+    let cluster = Cluster::start(1).await;
+    cluster.quipu(["queue", "create", "jobs"]).succeeds().await;
+    cluster.quipu(["append", "jobs"]).input("long\n").succeeds().await;
+    let work = cluster.quipu(["queue", "work", "jobs", "--", "sh", "-c", "kill -HUP $PPID; sleep 1"]);
+    let queue = create_queue(&cluster, "jobs", QueueConfig::default()).await;
+    let _worker = work.spawn();
+    let after = until(&queue, "the job is accepted", |queue| queue.totals.accepted == 1).await;
+    assert_eq!(after.totals.redelivered, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn processes_of_a_failed_attempt_do_not_run_beside_the_next_one() {
+    let cluster = Cluster::start(1).await;
+    cluster.quipu(["queue", "create", "jobs"]).succeeds().await;
+    cluster.quipu(["append", "jobs"]).input("job\n").succeeds().await;
+    // The command ends only when nothing has its standard output any more.
+    let program = r#"[ "$JOB_ATTEMPT" = 2 ] || { (sleep 5; echo left behind) & exit 1; }"#;
+    let work = cluster.quipu(["queue", "work", "jobs", "--until-empty", "--", "sh", "-c", program]);
+    work.succeeds().await.prints("");
 }
