@@ -21,6 +21,7 @@ import differences
 import offsets
 import records
 import settings
+import shares
 import transactions
 from client import Client
 from wire import Codec
@@ -67,6 +68,18 @@ THEMES = {
         [settings.describe],
         set_up=lambda client: None,
         clean_up=settings.delete_topics,
+    ),
+    "share-records": Theme(
+        {shares.fetch: 10, shares.acknowledge: 8, shares.end_session: 1, shares.produce: 4, shares.describe_progress: 1},
+        [shares.describe_progress],
+        set_up=shares.set_up_for_fetches,
+        clean_up=shares.clean_up,
+    ),
+    "share-groups": Theme(
+        {shares.heartbeat: 8, shares.describe: 2, shares.reset: 3, shares.delete_offsets: 1, shares.alter_settings: 2, offsets.delete_group: 1},
+        [shares.describe, shares.describe_offsets],
+        set_up=shares.set_up,
+        clean_up=shares.clean_up,
     ),
 }
 
@@ -170,7 +183,7 @@ parser = argparse.ArgumentParser(prog="tests/kafka/compare", description=__doc__
 parser.add_argument("jar", help="kafka-clients, for its schemas")
 parser.add_argument("kafka", type=address, help="HOST:PORT")
 parser.add_argument("quipu", type=address, help="HOST:PORT")
-parser.add_argument("--sequences", type=int, default=700)
+parser.add_argument("--sequences", type=int, default=900)
 parser.add_argument("--first-seed", type=int, default=0)
 parser.add_argument("--seeds", type=int, nargs="+", help="run only these")
 parser.add_argument("--theme", choices=THEMES, help="skip the seeds of other themes")
