@@ -128,6 +128,7 @@ group.consumer.assignment.interval.ms=0
 group.consumer.assignor.offload.enable=false
 offsets.topic.num.partitions=2
 offsets.topic.replication.factor=1
+group.share.min.record.lock.duration.ms=1000
 group.share.assignment.interval.ms=0
 group.share.assignor.offload.enable=false
 share.coordinator.state.topic.num.partitions=2
