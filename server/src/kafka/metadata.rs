@@ -54,22 +54,24 @@ pub(super) fn api_versions(header: &RequestHeader) -> Vec<Bytes> {
 ///
 /// 1. The topics are found, and created on their first use if that is allowed.
 /// 2. The leaders and replicas of all their partitions are located at once.
-/// 3. Each topic is described.
+/// 3. If a topic was deleted meanwhile, both steps are repeated once.
+/// 4. Each topic is described.
 pub(super) async fn metadata(call: &Call, request: metadata::Request) -> Result<metadata::Response, Close> {
     call.refresh_briefly().await;
     let may_create = Defaults::of(call).creates_on_first_use && request.allow_auto_topic_creation;
     // Version 0 cannot send null, and asks for all topics with an empty list.
     let requested = request.topics.filter(|topics| call.header.version > 0 || !topics.is_empty());
-    let found: Vec<Found> = match requested {
-        None => call.directory.topics().await?.into_iter().map(Ok).collect(),
-        Some(requested) => {
-            let keys = requested.into_iter().map(|topic| key_of(topic.name, topic.topic_id)).collect();
-            find_all(call, keys, may_create).await
-        }
-    };
+    let keys: Option<Vec<TopicKey>> =
+        requested.map(|topics| topics.into_iter().map(|topic| key_of(topic.name, topic.topic_id)).collect());
 
-    let logs = found.iter().flatten().flat_map(|topic| &topic.partitions).copied().collect();
-    let locations = locate(call, &logs).await?;
+    let mut found = find_requested(call, keys.as_deref(), may_create).await?;
+    let logs = partitions_of(&found);
+    let mut locations = locate(call, &logs).await?;
+    // A deleted topic would seem to have lost its leaders. librdkafka then reports that instead of the deletion.
+    if logs.iter().any(|log| !locations.logs.contains_key(log)) {
+        found = find_requested(call, keys.as_deref(), may_create).await?;
+        locations = locate(call, &partitions_of(&found)).await?;
+    }
 
     let mut topics = Vec::new();
     for found in found {
@@ -103,6 +105,19 @@ fn key_of(name: Option<String>, Uuid(id): Uuid) -> TopicKey {
         Some(name) if !name.is_empty() => TopicKey::from(name),
         _ => TopicKey { name: String::new(), id },
     }
+}
+
+/// Looks up the topics with `keys`. Without keys, it returns all topics that the sender may see.
+async fn find_requested(call: &Call, keys: Option<&[TopicKey]>, may_create: bool) -> Result<Vec<Found>, Close> {
+    match keys {
+        None => Ok(call.directory.topics().await?.into_iter().map(Ok).collect()),
+        Some(keys) => Ok(find_all(call, keys.to_vec(), may_create).await),
+    }
+}
+
+/// Returns the partitions of all topics that were found.
+fn partitions_of(found: &[Found]) -> BTreeSet<LogId> {
+    found.iter().flatten().flat_map(|topic| &topic.partitions).copied().collect()
 }
 
 /// Looks up the topics in the order of `keys`, and skips repeated ones. Creates missing topics if `may_create` is true.
