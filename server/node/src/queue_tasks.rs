@@ -162,6 +162,7 @@ impl QueueTasks {
             position: described.position,
             lag: described.waiting + described.delayed + described.locked,
             end: replica.view().range().end().get(),
+            unstored_dead_letters: described.unstored_dead_letters,
         }))
     }
 

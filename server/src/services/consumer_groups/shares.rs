@@ -15,6 +15,7 @@ use quipu_formats::stored::consumer_group_command::{Action, ChangeSharedTopics};
 use quipu_node::{RaftNode, TaskOutcome};
 use quipu_protocol::access::Action as Operation;
 use quipu_protocol::{LogId, v1};
+use quipu_raft::QueueRefusal;
 use quipu_state::{ConsumerGroup, ConsumerRefusal, CoordinatorError, Refused};
 
 use super::{ConsumerGroupError, ConsumerGroupHandle};
@@ -86,7 +87,10 @@ pub(super) async fn delete_queues(handle: &ConsumerGroupHandle, is_selected: imp
     directory.refresh().await.map_err(ConsumerGroupError::Request)?;
 
     let selected: Vec<LogId> = known.into_iter().filter(|topic| is_selected(*topic)).collect();
-    let logs = partitions_of(permit.node(), &selected);
+    let logs: BTreeSet<LogId> = partitions_of(permit.node(), &selected).into_iter().collect();
+    if let Err(error) = check_deletion(permit.node(), &group, &logs).await {
+        return Ok(logs.into_iter().map(|log| (log, Err(error.clone()))).collect());
+    }
     let tasks: Vec<QueueTask> = logs.into_iter().map(|log| task(&group, log, Task::Delete(Delete {}))).collect();
     let outcomes = change_queues(permit, &tasks).await;
 
@@ -97,6 +101,18 @@ pub(super) async fn delete_queues(handle: &ConsumerGroupHandle, is_selected: imp
         handle.change(None, Action::ChangeSharedTopics(removal)).await?;
     }
     Ok(outcomes)
+}
+
+/// Fails if one of `logs` does not answer, or would refuse to delete the queue of `group`. The group would then stay, and
+/// skip the waiting records of the partitions that have deleted theirs.
+async fn check_deletion(node: &RaftNode, group: &ShareGroupId, logs: &BTreeSet<LogId>) -> Result<(), v1::Error> {
+    for outcome in describe_share_queues(node, group, logs).await.into_values() {
+        let count = outcome?.map_or(0, |progress| progress.unstored_dead_letters);
+        if count > 0 {
+            return Err(QueueRefusal::UnstoredDeadLetters { count }.for_client(group.queue.as_str()));
+        }
+    }
+    Ok(())
 }
 
 fn topics_of_empty_group(group: Option<&ConsumerGroup>) -> Result<BTreeSet<LogId>, Refused> {

@@ -309,3 +309,22 @@ async fn cluster_at_the_first_level_refuses_share_groups_and_names_the_remedy() 
         [ErrorCode::INVALID_REQUEST; 2]
     );
 }
+
+#[tokio::test]
+async fn refused_deletion_of_a_group_leaves_the_offsets_of_all_its_partitions() {
+    let (node, mut kafka) = with_topic(2).await;
+    assert_eq!(kafka.produce(0, batch(&["bad"])).await, Ok(0));
+    assert_eq!(kafka.set_on_group(&[EARLIEST, ("errors.deadletterqueue.topic.name", "dlq.missing")]).await, OK);
+    let at_start = |partition_index| alter_share_group_offsets::RequestPartition { partition_index, start_offset: 0 };
+    let topic = alter_share_group_offsets::RequestTopic {
+        topic_name: TOPIC.into(),
+        partitions: vec![at_start(0), at_start(1)],
+    };
+    kafka.call(alter_share_group_offsets::Request { group_id: GROUP.into(), topics: vec![topic] }).await;
+    let mut ann = consumer(&node).await;
+    assert_eq!(ann.fetch(1).await, [(0, 1)]);
+    assert_eq!(ann.acknowledge(&[(0..=0, REJECT)]).await, OK);
+
+    assert_ne!(delete_group(&mut kafka).await, OK);
+    assert_eq!(kafka.share_offsets().await, Ok(vec![(0, 0), (0, 0)]));
+}

@@ -1503,6 +1503,9 @@ pub struct QueueProgress {
     /// The log's end.
     #[prost(uint64, tag = "3")]
     pub end: u64,
+    /// Number of the dead letters that are not in their log yet.
+    #[prost(uint64, tag = "4")]
+    pub unstored_dead_letters: u64,
 }
 /// The client of `Peers`.
 pub mod peers_client {
