@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quipu_output::counted;
-use quipu_sdk::{ByteCount, NodeState, NodeStatus, TimeSpan, WaitingReason};
+use quipu_sdk::{ByteCount, CursorName, NodeState, NodeStatus, TimeSpan, WaitingReason};
 
 use super::finding::Finding;
 use super::finding::Severity::{Problem, Warning};
@@ -142,6 +142,13 @@ fn full_disk(node: &NodeStatus, survey: &Survey, _: &Site) -> Option<Finding> {
     let log = &largest.log;
     let size = ByteCount(largest.bytes);
     Some(match &largest.hold {
+        Some(hold) if hold.cursor.starts_with(CursorName::QUEUES) => finding.advice(
+            format!(
+                "Unfinished jobs keep most of {log}, which has {size}. Enlarge the disk, or let workers finish them while \
+                 the queue has --trim on. See what it waits for:"
+            ),
+            command_line("queue list", &[log], ""),
+        ),
         Some(hold) => finding.advice(
             format!("A hold keeps most of {log}, which has {size}. If you release it, its reader may have to resync."),
             command_line("cursor release", &[log, &hold.cursor], ""),

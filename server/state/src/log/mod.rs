@@ -361,7 +361,9 @@ impl LogReplica {
         conditions: AppendConditions,
         trace: Option<TraceContext>,
     ) -> impl Future<Output = Result<Appended, AppendError>> + Send + use<> {
-        let pushed = match self.space_shortage() {
+        let refuses =
+            |shortage: &CommandError| !append_queue::may_use_reserve(&self.journal, shortage, &batch, &conditions);
+        let pushed = match self.space_shortage().filter(refuses) {
             None => Ok(self.inner.queue.push(batch, conditions, trace, &*self.inner.environment.clock)),
             Some(shortage) => Err(shortage),
         };

@@ -46,7 +46,7 @@ use super::producers::Newcomers;
 use super::{AppendError, Appended, CommandError, LogMachine};
 use crate::rounds::{Purpose, Round, RoundBudget};
 
-pub(super) use proposer::{Proposer, result_of, space_shortage};
+pub(super) use proposer::{Proposer, may_use_reserve, result_of, space_shortage};
 
 /// Initial capacity for an entry's batches. It grows for entries with more.
 const USUAL_BATCHES: usize = 64;
@@ -175,6 +175,8 @@ pub struct AppendConditions {
     pub timestamps: Timestamps,
     /// True if a refusal is costly, because the caller's later batches would be stored before the retry of this one.
     pub is_patient: bool,
+    /// True if another log can be trimmed only after this append. It may then use a part of a nearly full disk's reserve.
+    pub unblocks_trim: bool,
 }
 
 /// Sends the answer to one append.

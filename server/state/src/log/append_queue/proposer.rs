@@ -13,7 +13,7 @@ use quipu_raft::group::{Group, ProposeError, Role};
 use quipu_raft::runtime::InFlight;
 use quipu_raft::traces::{Proposal, Traces};
 use quipu_raft::types::{BatchOutcome, CommandOutcome, LogReply, Outcome as _};
-use quipu_storage::journal::Journal;
+use quipu_storage::journal::{Journal, Urgency};
 
 use super::append_times::AppendTimes;
 use super::waiting::{self, CommandResponder, refuse};
@@ -88,14 +88,16 @@ impl Proposer {
     }
 
     /// Takes the appends for the next entry from the queue. If nothing may be proposed now, fails them and the waiting
-    /// commands instead, and returns none. A lack of space does not fail commands that help to free some.
+    /// commands instead, and returns none. A lack of space does not fail those that help to free some.
     async fn take_accepted(&self, max_bytes: u64) -> Vec<QueuedAppend> {
         let Self { queue, group, journal, .. } = self;
         let options = queue.options();
         let mut taken = queue.take(max_bytes);
         let follower_shortage = if taken.is_empty() { None } else { shortage_by_lag(group, journal, options).await };
         if let Some(error) = refused_for(group, journal, options).or(follower_shortage) {
-            refuse(taken.drain(..).map(|waiting| waiting.answer), &error);
+            let is_refused =
+                |waiting: &mut QueuedAppend| !may_use_reserve(journal, &error, &waiting.batch, &waiting.conditions);
+            refuse(taken.extract_if(.., is_refused).map(|waiting| waiting.answer), &error);
             let lacks_space = matches!(error, CommandError::NoSpace { .. });
             queue.refuse_commands(&error, |command| lacks_space && waiting::frees_space(group, command));
         }
@@ -206,6 +208,18 @@ pub(in crate::log) fn space_shortage(
     };
     quipu_protocol::point!("low-space-refused");
     Some(shortage)
+}
+
+/// Returns true if `batch` may be appended in spite of `refusal`, because a full disk could not be freed without it. It has
+/// to leave half of the disk's reserve, and the room for the journal's garbage collection.
+pub(in crate::log) fn may_use_reserve(
+    journal: &Journal,
+    refusal: &CommandError,
+    batch: &[u8],
+    conditions: &AppendConditions,
+) -> bool {
+    let CommandError::NoSpace { free, bound, .. } = refusal else { return false };
+    conditions.unblocks_trim && *free >= bound / 2 && journal.has_room(&[batch.len() as u64], Urgency::CanWait)
 }
 
 /// Returns the error for a follower that is short of space, if the majority needs that follower because the followers

@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use quipu_formats::stored;
 use quipu_protocol::environment::{Environment, Task};
+use quipu_raft::PeerSpace;
 use tokio::sync::watch;
 
 use super::dead_letters::{DeadLetterSender, Unstored};
@@ -108,8 +109,8 @@ impl KeeperTask {
         let mut next_trim = Duration::ZERO;
         loop {
             applied.mark_unchanged();
-            let paused_until = self.commands.waiting.options().trim_pauses.end_for(self.log.key().group);
-            let until_trim = next_trim.max(paused_until).saturating_sub(clock.monotonic());
+            let until_trim =
+                if self.are_trims_paused() { TRIM_INTERVAL } else { next_trim.saturating_sub(clock.monotonic()) };
             let (due, wait) = self.due_queues(until_trim);
             if !due.is_empty() {
                 let tend = stored::TendQueue { trims: until_trim.is_zero() };
@@ -127,6 +128,16 @@ impl KeeperTask {
                 self.wait_for_entry(&mut applied, rest).await;
             }
         }
+    }
+
+    /// Returns true while a backup may need the finished records, unless some disk is nearly full.
+    fn are_trims_paused(&self) -> bool {
+        let options = self.commands.waiting.options();
+        if options.trim_pauses.end_for(self.log.key().group) <= self.commands.clock.monotonic() {
+            return false;
+        }
+        let is_peer_full = options.peer_space.as_ref().is_some_and(PeerSpace::is_any_low);
+        !is_peer_full && self.log.journal.low_space().is_none()
     }
 
     /// Returns the cursors of the queues that need an entry now, and the time until one may. A trim has to wait for
