@@ -5,8 +5,7 @@
 use std::fmt::{self, Display};
 use std::ops::RangeInclusive;
 
-use crate::batch::{Header, Record};
-use crate::{LogId, LogName, QueueName, v1};
+use crate::{LogName, v1};
 
 /// Range of the time for which a job is locked, in ms.
 pub const LOCK_MS: RangeInclusive<u64> = 100..=12 * 60 * 60 * 1_000;
@@ -51,38 +50,13 @@ pub mod headers {
     pub const REASON: &str = "quipu.dead-letter.reason";
     /// Prefix of the further headers that the dead letters of a share group have (KIP-1191).
     pub const KAFKA_DEAD_LETTER: &str = "__dlq.errors.";
-    /// The only queue of a log that delivers a record: the log's id, a colon, and the queue's name. A dead letter that is sent
-    /// back has it. It means nothing in any other log, to which a program may have copied it.
+    /// Id of the only queue that delivers a record. A dead letter that is sent back has it. It means nothing in a log without
+    /// that queue, to which a program may have copied it.
     pub const ONLY_QUEUE: &str = "quipu.only-queue";
 
     /// Returns true if the header `key` tells of the past of a job, and is no part of its content.
     pub fn is_added_by_queues(key: &str) -> bool {
         key.starts_with(DEAD_LETTER) || key.starts_with(KAFKA_DEAD_LETTER) || key == ONLY_QUEUE
-    }
-}
-
-/// A queue of a log, as the header [`ONLY_QUEUE`](headers::ONLY_QUEUE) names it.
-#[derive(Clone, Copy, Debug)]
-pub struct Addressee<'a> {
-    /// Id of the log.
-    pub log: LogId,
-    /// Name of the queue.
-    pub queue: &'a QueueName,
-}
-
-impl Addressee<'_> {
-    /// Returns the header that makes the other queues of the log skip a record.
-    pub fn to_header(self) -> Header {
-        let value = format!("{}:{}", self.log.get(), self.queue);
-        Header { key: headers::ONLY_QUEUE.to_owned(), value: Some(value.into()) }
-    }
-
-    /// Returns true unless `record` is addressed to another queue of the same log.
-    pub fn gets(self, record: &Record) -> bool {
-        let header = record.headers.iter().find(|header| header.key == headers::ONLY_QUEUE);
-        let value = header.and_then(|header| str::from_utf8(header.value.as_deref()?).ok());
-        let Some((log, queue)) = value.and_then(|value| value.split_once(':')) else { return true };
-        log.parse() != Ok(self.log.get()) || queue == self.queue.as_str()
     }
 }
 

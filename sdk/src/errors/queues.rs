@@ -78,8 +78,9 @@ pub enum DeadLetterError {
     /// The last dead letters were sent back from another log, or from the original of a restored one. So it is unknown which
     /// of this log's letters are new: see [`RetryOptions::from`](crate::RetryOptions#structfield.from).
     #[error(
-        "dead letters were last sent back from another log, up to its offset {position}. If the dead-letter log is a \
-         restored copy of that, go on with `--from {position}`. If none of its letters was sent back, use `--from 0`"
+        "it is unknown which of these dead letters were sent back, because a log was restored or changed. Look at `quipu \
+         queue dead-letters`, and name the first one that is still to do. For an exact copy of the former dead-letter log, \
+         that is `--from {position}`"
     )]
     OtherDeadLetterLog {
         /// The offset in the other log before which the letters were sent back.

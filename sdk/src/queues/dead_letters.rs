@@ -27,7 +27,7 @@ pub struct DeadLetter {
     pub cause: String,
     /// The worker's text; empty if it has given none.
     pub reason: String,
-    /// False if the job's record could not be read, so that the dead letter lacks its content.
+    /// False if the letter lacks the job's content: its record could not be read, or its share group makes no copies.
     pub has_content: bool,
 }
 
@@ -35,8 +35,7 @@ pub struct DeadLetter {
 #[derive(derive_more::Debug)]
 #[debug("DeadLetters {{ queue_id: {queue_id}, .. }}")]
 pub struct DeadLetters {
-    /// Id of the queue, as its dead letters have it.
-    queue_id: String,
+    pub(super) queue_id: u64,
     reader: Reader,
     pub(super) progress: RetryProgress,
 }
@@ -73,7 +72,7 @@ impl DeadLetters {
         };
         let config = ReaderConfig::default().from(from).follow(false);
         let reader = Reader::new(Arc::clone(cluster), LogRef::new(name, log), config);
-        Ok(Self { queue_id: description.id.to_string(), reader, progress: RetryProgress { log, cursor, retried } })
+        Ok(Self { queue_id: description.id, reader, progress: RetryProgress { log, cursor, retried } })
     }
 
     /// Returns the next dead letter; `None` after the last one that was stored before the first call.
@@ -93,7 +92,7 @@ impl DeadLetters {
             let header = record.headers.iter().find(|header| header.key == key)?;
             str::from_utf8(header.value.as_deref()?).ok()
         };
-        if header(headers::QUEUE_ID)? != self.queue_id {
+        if header(headers::QUEUE_ID)?.parse() != Ok(self.queue_id) {
             return None;
         }
         Some(DeadLetter {

@@ -112,7 +112,6 @@ impl Driver {
 
     /// Sends acknowledgements, adds the new jobs to the state, and confirms each acknowledgement.
     async fn acknowledge(&self, mut call: Acknowledging) {
-        let sent_at = self.queue.cluster.now();
         let mut acknowledged = self.send_acknowledge(&call).await;
         let mut state = self.shared.state.lock();
         if let Some(request) = call.jobs {
@@ -120,7 +119,7 @@ impl Driver {
             state.end_request(request, jobs.unwrap_or_default(), self.queue.cluster.now());
         }
         if matches!(acknowledged, Err(QueueError::Request(RequestError::Unavailable { .. }))) {
-            call.answers = state.repeat(call.answers, self.queue.cluster.now().saturating_sub(sent_at));
+            call.answers = state.repeat(call.answers);
         }
         state.end_acknowledging(acknowledged.as_ref().err().cloned());
         drop(state);

@@ -4,12 +4,13 @@
 //! that the cursor has not moved. So neither a crash nor a second client can send a dead letter twice.
 //!
 //! If the cursor's position is in another log, the letters may be restored copies of some that were sent back. Only the
-//! caller can know that, and so has to name the first one.
+//! caller can know that, and so has to name the first one. One commit then moves the cursor into the present log. It has no
+//! condition, so appends use a higher generation: a second client's move fails once the first has sent something.
 
 use std::sync::Arc;
 
-use quipu_protocol::batch::{HEADER_BYTES, Record};
-use quipu_protocol::queues::{Addressee, RETRIED_ALL, headers};
+use quipu_protocol::batch::{HEADER_BYTES, Header, Record};
+use quipu_protocol::queues::{RETRIED_ALL, headers};
 use quipu_protocol::v1::cluster_client::ClusterClient;
 use quipu_protocol::{LogId, Offset, v1};
 
@@ -19,7 +20,7 @@ use crate::cluster::Target;
 use crate::options::setters;
 use crate::requests::decode;
 use crate::{
-    AppendError, Compression, Cursor, CursorCommit, DeadLetterError, LogDescription, LogError, LogSummary, Producer,
+    AppendError, Compression, Cursor, CursorCommit, DeadLetterError, LogConfig, LogDescription, LogError, Producer,
     ProducerConfig, QueueError, ReadRecord,
 };
 
@@ -45,15 +46,16 @@ setters!(RetryOptions { from: impl Into<Option<Offset>>, limit: impl Into<Option
 pub struct RetriedDeadLetters {
     /// Number of the dead letters that are jobs again.
     pub retried: u64,
-    /// Number of the dead letters that were left out, because the records of their jobs could not be read.
+    /// Number of the dead letters that were left out, because they lack the content of their jobs.
     pub unreadable: u64,
 }
 
 /// The receiving side: the queue's log, and the cursor in it.
 struct Destination {
-    log: LogId,
     producer: Producer,
     cursor: Cursor,
+    /// Generation of the commits that the appends carry.
+    generation: u64,
     /// Size of the largest batch that the log accepts, in bytes.
     max_batch_bytes: usize,
     dead_letter_log: LogId,
@@ -81,7 +83,7 @@ pub(super) async fn send_back(
     while let Some(letter) = next.take_if(|_| options.limit.is_none_or(|limit| result.retried < limit)) {
         let offset = letter.record.offset;
         if letter.has_content {
-            let job = to_job(queue, destination.log, letter.record);
+            let job = to_job(queue, letters.queue_id, letter.record);
             let bytes = destination.make_room_for(&job).await?;
             if bytes > destination.max_batch_bytes {
                 let log = queue.log.clone();
@@ -107,26 +109,28 @@ impl Destination {
         progress: &RetryProgress,
         options: RetryOptions,
     ) -> Result<Self, DeadLetterError> {
-        let LogSummary { id: log, config, .. } = log_of(queue).await?;
+        let config = config_of(queue).await?;
         if config.is_compacted() && options.limit != Some(0) {
             return Err(DeadLetterError::CompactedLog { log: queue.log.clone() });
         }
         let cursor = progress.cursor.clone();
         let mut position = progress.retried.as_ref().and_then(|retried| retried.position);
+        let found_generation = progress.retried.as_ref().map_or(0, |retried| retried.generation);
         if progress.retried.as_ref().is_some_and(|retried| retried.of != Some(progress.log)) {
-            if options.from.is_none() {
+            let Some(from) = options.from else {
                 return Err(DeadLetterError::OtherDeadLetterLog { position: position.unwrap_or(Offset::ZERO) });
-            }
-            cursor.delete().await?;
-            position = None;
+            };
+            cursor.commit_as(cursor.at(from).of(progress.log).under(found_generation.saturating_add(1))).await?;
+            position = Some(from);
         }
         let codecs = [Compression::None, Compression::Zstd, Compression::Lz4, Compression::Gzip, Compression::Snappy];
         let codec = codecs.into_iter().find(|codec| config.codecs.contains(*codec)).unwrap_or(Compression::None);
-        let producer_config = ProducerConfig::default().compression(codec);
+        let producer_config =
+            ProducerConfig::default().compression(codec).delivery_timeout(queue.cluster.config.retry_timeout);
         Ok(Self {
-            log,
             producer: Producer::start(Arc::clone(&queue.cluster), queue.log_ref(), producer_config),
             cursor,
+            generation: found_generation.saturating_add(2),
             max_batch_bytes: config.max_batch_bytes.map_or(usize::MAX, |bytes| bytes as usize),
             dead_letter_log: progress.log,
             position,
@@ -149,7 +153,7 @@ impl Destination {
     async fn flush(&mut self, metadata: &'static str) -> Result<(), DeadLetterError> {
         let Some(end) = self.end.filter(|end| Some(*end) != self.position) else { return Ok(()) };
         let commit: CursorCommit = self.cursor.at(end).of(self.dead_letter_log).expecting(self.position);
-        let commit = commit.with_metadata(metadata);
+        let commit = commit.under(self.generation).with_metadata(metadata);
         if self.batch.is_empty() {
             self.cursor.commit_as(commit).await?;
         } else {
@@ -161,19 +165,19 @@ impl Destination {
     }
 }
 
-/// Returns the log of `queue`.
-async fn log_of(queue: &QueueAddress) -> Result<LogSummary, QueueError> {
+/// Returns the settings of the log of `queue`.
+async fn config_of(queue: &QueueAddress) -> Result<LogConfig, QueueError> {
     let request = || v1::DescribeLogRequest { name: queue.log.to_string(), id: queue.log_ref().id_on_wire() };
     let call = |channel| async { ClusterClient::new(channel).describe_log(request()).await };
     let answer = queue.cluster.call(Target::Any, call).await.map_err(|error| LogError::of(&queue.log, error))?;
     let description: LogDescription = decode(answer)?;
-    Ok(description.log)
+    Ok(description.log.config)
 }
 
-/// Returns the job of a dead letter, for `queue` alone, whose log has the id `log`.
-fn to_job(queue: &QueueAddress, log: LogId, letter: ReadRecord) -> Record {
+/// Returns the job of a dead letter, for `queue` alone, which has the id `queue_id`.
+fn to_job(queue: &QueueAddress, queue_id: u64, letter: ReadRecord) -> Record {
     let ReadRecord { key, value, mut headers, .. } = letter;
     headers.retain(|header| !headers::is_added_by_queues(&header.key));
-    headers.push(Addressee { log, queue: &queue.name }.to_header());
+    headers.push(Header { key: headers::ONLY_QUEUE.to_owned(), value: Some(queue_id.to_string().into()) });
     Record { timestamp: queue.cluster.environment.clock.wall(), key, value, headers }
 }

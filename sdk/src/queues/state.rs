@@ -42,8 +42,6 @@ pub(super) struct Answer {
     pub(super) acknowledgement: v1::Acknowledgement,
     /// `None` if nobody waits for the outcome.
     pub(super) confirm: Option<oneshot::Sender<Result<(), QueueError>>>,
-    /// Time for which the answer is still repeated if the cluster is unavailable. Afterwards its lock has probably ended.
-    patience: Duration,
     /// True if a call that has failed may have applied it.
     pub(super) is_repeated: bool,
 }
@@ -52,9 +50,8 @@ impl Answer {
     pub(super) const fn new(
         acknowledgement: v1::Acknowledgement,
         confirm: Option<oneshot::Sender<Result<(), QueueError>>>,
-        patience: Duration,
     ) -> Self {
-        Self { acknowledgement, confirm, patience, is_repeated: false }
+        Self { acknowledgement, confirm, is_repeated: false }
     }
 
     /// True if the worker no longer has the job afterwards.
@@ -185,7 +182,7 @@ impl State {
             let verdict = Verdict::Return.into();
             let acknowledgement =
                 v1::Acknowledgement { offset: stale.job.offset, lock: stale.lock, verdict, ..Default::default() };
-            self.push(Answer::new(acknowledgement, None, Duration::ZERO));
+            self.push(Answer::new(acknowledgement, None));
             self.pause();
         }
     }
@@ -211,20 +208,17 @@ impl State {
         Some(Acknowledging { answers, jobs: self.begin_request(), leaves })
     }
 
-    /// Takes back those `answers` whose locks can outlast a call that the cluster has not answered within `waited`. The next
-    /// call repeats them. Returns the others.
-    pub(super) fn repeat(&mut self, mut answers: Vec<Answer>, waited: Duration) -> Vec<Answer> {
+    /// Takes back those `answers` of an unanswered call that end a lock, and returns the others. The next call repeats them.
+    ///
+    /// No time limits that: a lock's time stands still while its log has no leader, so the lock may outlast any outage.
+    pub(super) fn repeat(&mut self, mut answers: Vec<Answer>) -> Vec<Answer> {
         if self.is_closing() {
             return answers;
         }
-        let lasting: Vec<Answer> = answers.extract_if(.., |answer| answer.patience > waited).collect();
+        let lasting: Vec<Answer> = answers.extract_if(.., |answer| answer.ends_lock()).collect();
         for answer in lasting.into_iter().rev() {
-            self.answered += u32::from(answer.ends_lock());
-            self.answers.push_front(Answer {
-                patience: answer.patience.saturating_sub(waited),
-                is_repeated: true,
-                ..answer
-            });
+            self.answered += 1;
+            self.answers.push_front(Answer { is_repeated: true, ..answer });
         }
         answers
     }

@@ -207,7 +207,7 @@ impl Job {
             reason: shortened_reason(reason),
         };
         let (confirm, outcome) = oneshot::channel();
-        self.shared.state.lock().answer(Answer::new(acknowledgement, Some(confirm), self.lock_time));
+        self.shared.state.lock().answer(Answer::new(acknowledgement, Some(confirm)));
         self.shared.for_driver.notify_one();
         Confirmation { outcome }
     }
@@ -223,8 +223,9 @@ impl Drop for Job {
 
 /// The outcome of an answer to a [`Job`]. It succeeds once a majority of the log's replicas has stored the answer.
 ///
-/// The answer is sent whether or not this future is awaited. If the cluster is unavailable, the answer is repeated for as
-/// long as the job's lock can last, and at least for the client's `retry_timeout`.
+/// The answer is sent whether or not this future is awaited. If the cluster is unavailable, the answer is repeated until
+/// the worker is closed or dropped, since the job stays locked during an outage. A renewal fails after the client's
+/// `retry_timeout`.
 #[derive(Debug)]
 pub struct Confirmation {
     outcome: oneshot::Receiver<Result<(), QueueError>>,

@@ -40,7 +40,12 @@ impl DeadLetterCarrier for DeadLetters {
             if self.context.environment().tls.is_some() {
                 check_may_append(catalog, name, user)?;
             }
-            let missing = || format!("there is no log {name}: run `quipu log create {name}`");
+            let missing = || match name.as_str().split_once('/').filter(|_| queue.share_group().is_some()) {
+                Some((topic, _)) => {
+                    format!("there is no topic {topic}: run `quipu topic create {topic} --partitions 1`")
+                }
+                None => format!("there is no log {name}: run `quipu log create {name}`"),
+            };
             let (id, log) = catalog.log_named(name).ok_or_else(missing)?;
             if id == source || log.is_internal() {
                 return Err(format!("{name} cannot be the dead-letter log: choose another with `quipu queue alter`"));

@@ -212,8 +212,8 @@ pub(super) async fn import_log(
         require_level(permit, "queues", ClusterLevel::QUEUES).await?;
     }
     // Some cursors get other names below.
-    let omitted: BTreeSet<&String> = omitted_cursors.iter().collect();
-    saved.cursors.retain(|cursor| !omitted.contains(&cursor.name));
+    let restored: BTreeSet<u64> = cursor_logs.iter().map(|log| log.original_id).collect();
+    queues::omit_cursors(&mut saved, &omitted_cursors, &restored);
     Box::pin(queues::prepare_restore(permit, &mut saved, &prefix)).await?;
     let state = saved.encode_to_vec().into();
     // Without queues the field stays empty, because a lower level does not have it.

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use quipu_tests::{Cluster, ClusterShape, LossyDisk, eventually, not_tested};
+use quipu_sdk::{QueueName, WorkerConfig};
+use quipu_tests::{Cluster, ClusterShape, LossyDisk, eventually, not_tested, within};
 use serde_json::Value;
 
 const SMALL: u64 = 24 << 20;
@@ -280,4 +281,28 @@ async fn file_system_that_reports_no_size_is_not_full() {
     appends(&cluster, "orders", 0..5).await;
     cluster.quipu(["checkpoint", "put", "orders", "--offset", "0"]).input(state(1)).succeeds().await;
     status_shows(&cluster, &["on a file system that reports no size"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn workers_free_full_disks_although_the_first_job_is_a_dead_letter() {
+    let Some(shape) = on_disks([SMALL; 3]) else { return };
+    let cluster = shape.start().await;
+    cluster.quipu(["queue", "create", "jobs", "--trim", "on"]).succeeds().await;
+    fills(&cluster, "jobs").await;
+    let store = tempfile::tempdir().expect("a directory");
+    cluster.quipu(["backup", "create", "--store", store.path().to_str().expect("a text")]).succeeds().await;
+
+    let queue = cluster.client().queue(&"jobs".parse().expect("a name"), &QueueName::default());
+    let worker = queue.worker(WorkerConfig::default().prefetch(1_000)).expect("a worker");
+    let end = cluster.describe("jobs").await.range.end();
+    for _ in 0..end.get() {
+        let job = within(worker.next()).await.expect("a job");
+        drop(if job.offset.get() == 0 { job.reject("") } else { job.accept() });
+    }
+    eventually("the log is trimmed", async || match cluster.describe("jobs").await.range.start() {
+        start if start == end => Ok(()),
+        start => Err(format!("it starts at {start}: {:?}", queue.describe().await)),
+    })
+    .await;
+    assert_eq!(cluster.describe("jobs.dead").await.range.end().get(), 1);
 }

@@ -14,7 +14,7 @@ use quipu_admin::failure::Failure;
 use quipu_output::counted;
 use quipu_sdk::{
     Client, Consistency, CreateLogError, DeadLetterError, Environment, LogConfig, LogError, LogName, Offset, Queue,
-    QueueConfig, QueueError, QueueStart, RetryOptions,
+    QueueConfig, QueueDescription, QueueError, QueueStart, RetryOptions,
 };
 
 use crate::confirmation;
@@ -231,8 +231,15 @@ async fn alter(arguments: &AlterArguments, client: &Client) -> Result<(), Failur
         return Err(Failure::Usage("name a setting to change: see quipu queue alter --help".to_owned()));
     }
     change.check().map_err(|error| Failure::Usage(error.to_string()))?;
+    let new_log = change.dead_letter_log.clone();
+    // A user may alter its own queue without the permission to describe it.
+    let before = if new_log.is_some() { queue.describe().await.ok() } else { None };
     let outcome = if queue.alter(change).await? { "has these settings now" } else { "had these settings already" };
     writeln!(std::io::stdout(), "{} {outcome}", title(&queue))?;
+    let former_log = before.as_ref().and_then(log_of_unsent_letters);
+    if let Some(former) = former_log.filter(|former| Some(*former) != new_log.flatten().as_ref()) {
+        crate::report(&format!("{former} has dead letters that can be sent back only while it is the dead-letter log"));
+    }
     Ok(())
 }
 
@@ -244,11 +251,14 @@ async fn retry(arguments: &RetryArguments, client: &Client) -> Result<(), Failur
         Err(error @ DeadLetterError::TooLarge { .. }) => return Err(Failure::Refused(error.to_string())),
         result => result?,
     };
+    if let Some(from) = arguments.from.filter(|from| *from > 0) {
+        writeln!(std::io::stdout(), "the letters before {from} are no longer offered")?;
+    }
     let retried = counted(result.retried, "dead letter", "dead letters");
     writeln!(std::io::stdout(), "sent {retried} back to {}", title(&queue))?;
     if result.unreadable > 0 {
         let unreadable = counted(result.unreadable, "dead letter", "dead letters");
-        crate::report(&format!("left out {unreadable} of jobs whose records could not be read"));
+        crate::report(&format!("left out {unreadable} without the content of their jobs"));
     }
     Ok(())
 }
@@ -299,11 +309,19 @@ async fn warning_of_deletion(queue: &Queue, client: &Client) -> Result<Option<St
         let jobs = counted(description.unfinished(), "unfinished job", "unfinished jobs");
         return Ok(Some(format!("{} has {jobs}", title(queue))));
     }
+    if let Some(log) = log_of_unsent_letters(&description) {
+        return Ok(Some(format!("{} has dead letters in {log}. No other queue can send them back", title(queue))));
+    }
     let start = client.offsets(queue.log(), Consistency::Linearizable).await?.start();
     let position = description.position;
     let warning =
         format!("{} has finished the records before offset {position}. A new queue runs them again", title(queue));
     Ok((start < position).then_some(warning))
+}
+
+/// Returns the dead-letter log of `queue`, if that may have letters that were not sent back.
+fn log_of_unsent_letters(queue: &QueueDescription) -> Option<&LogName> {
+    queue.dead_letter_log.as_ref().filter(|_| queue.dead_letter_age.is_some())
 }
 
 fn parse_start(text: &str) -> Result<QueueStart, &'static str> {

@@ -79,6 +79,14 @@ fn queues(queues: &[QueueDescription]) -> Html {
             @if let Some(problem) = &queue.dead_letter_problem {
                 p.notice.warning { "The queue " (queue.name) " cannot store its dead letters: " (problem) }
             }
+            @if queue.hold && !queue.is_holding {
+                p.notice.warning { "The queue " (queue.name) " does not hold its records now, so retention may delete its jobs." }
+            }
+            @if queue.totals.trimmed > 0 {
+                p.notice.warning {
+                    "Records that were deleted before the queue " (queue.name) " had finished them: " (grouped(queue.totals.trimmed))
+                }
+            }
         }
     }
 }

@@ -407,6 +407,11 @@ impl RaftNode {
         self.parts.catalog.view(|catalog| catalog.log_named(name).map(|(id, _)| id)).flatten()
     }
 
+    /// Settings of the log `name`, if this node knows it.
+    pub fn config_of(&self, name: &LogName) -> Option<LogConfig> {
+        self.parts.catalog.view(|catalog| catalog.log_named(name).map(|(_, log)| log.config)).flatten()
+    }
+
     /// Nodes with a replica of the log, as far as this node knows.
     pub fn replicas_of(&self, name: &LogName) -> Vec<NodeAddress> {
         let peers = self.parts.catalog.view(|catalog| catalog.log_named(name).map(|(_, log)| catalog.peers_of(log)));

@@ -220,7 +220,8 @@ pub(super) async fn change_group_settings(permit: &Permit, change: &GroupSetting
 /// Gives `group` the settings of its restored queue, unless it has some.
 ///
 /// Only the restore of a whole cluster brings the settings of groups along. After any other, the group's first fetch would
-/// take the hold and the dead-letter topic from the queue.
+/// take the hold and the dead-letter topic from the queue. The group may also read other topics here, so it gets no setting
+/// by which they could lose records: no trim, and no number below its default.
 pub(super) async fn adopt_settings_of_queue(
     permit: &Permit,
     group: &ConsumerGroupId,
@@ -230,12 +231,12 @@ pub(super) async fn adopt_settings_of_queue(
         return Ok(());
     }
     let dead_letter_topic = queue.dead_letter_log().split('/').next().unwrap_or_default();
+    let defaults = GroupSettings(None).for_new_queue();
     let implied = [
-        (table::LOCK_DURATION, queue.lock_ms().to_string()),
-        (table::DELIVERY_LIMIT, queue.max_attempts().to_string()),
-        (table::MAX_LOCKS, queue.max_unfinished().to_string()),
+        (table::LOCK_DURATION, queue.lock_ms().max(defaults.lock_ms()).to_string()),
+        (table::DELIVERY_LIMIT, queue.max_attempts().max(defaults.max_attempts()).to_string()),
+        (table::MAX_LOCKS, queue.max_unfinished().max(defaults.max_unfinished()).to_string()),
         (table::HOLD, queue.hold().to_string()),
-        (table::TRIM, queue.trim().to_string()),
         (table::DEAD_LETTER_TOPIC, dead_letter_topic.to_owned()),
         // The queue does not know this one. Copies are the choice that loses nothing.
         (table::COPY_RECORDS, (!dead_letter_topic.is_empty()).to_string()),

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use quipu_formats::stored;
 use quipu_protocol::access::Action;
 use quipu_protocol::v1::error::Kind;
-use quipu_protocol::{ClusterLevel, LogConfig, LogName, QueueName, v1};
+use quipu_protocol::{ClusterLevel, LogConfig, LogName, QueueName, Writers, v1};
 use quipu_raft::QueueRefusal;
 use quipu_state::QueueAction;
 
@@ -31,7 +31,7 @@ use super::{Services, error_mapping, parse};
 use crate::security::Need;
 
 pub(crate) use lines::WorkerLines;
-pub(super) use restore::prepare_restore;
+pub(super) use restore::{omit_cursors, prepare_restore};
 pub(crate) use shares::{Offer, ShareQueue, ShareStep};
 pub(super) use work::{acknowledge, receive};
 
@@ -171,8 +171,8 @@ async fn prepare_dead_letter_log(permit: &Permit, log: &Log, config: &v1::QueueC
         ));
     }
     permit.for_log(&[Action::Append], target.clone()).await?;
-    if exists(permit, &target).await? {
-        return Ok(());
+    if let Some(existing) = config_of(permit, &target).await? {
+        return check_keeps_dead_letters(&target, &existing);
     }
     let largest = u32::try_from(permit.shared().settings.largest_max_batch_bytes).unwrap_or(u32::MAX);
     let max_batch_bytes = log.replica()?.settings().max_batch_bytes;
@@ -186,12 +186,24 @@ async fn prepare_dead_letter_log(permit: &Permit, log: &Log, config: &v1::QueueC
     }
 }
 
-/// Returns true if the cluster has `log`.
-async fn exists(permit: &Permit, log: &LogName) -> Result<bool, v1::Error> {
+/// Returns the settings of `log`; `None` if the cluster has no such log.
+async fn config_of(permit: &Permit, log: &LogName) -> Result<Option<LogConfig>, v1::Error> {
     if permit.node().log_id(log).is_none() {
         Box::pin(permit.node().refresh_catalog()).await.map_err(error_mapping::of_catalog)?;
     }
-    Ok(permit.node().log_id(log).is_some())
+    Ok(permit.node().config_of(log))
+}
+
+/// Fails if the log `name` with this `config` would delete dead letters, or refuse all of them.
+fn check_keeps_dead_letters(name: &LogName, config: &LogConfig) -> Result<(), v1::Error> {
+    let reason = if config.is_compacted() {
+        "compacts its keys, which would delete dead letters"
+    } else if config.writers == Writers::Exclusive {
+        "has an exclusive writer, and so takes no dead letters"
+    } else {
+        return Ok(());
+    };
+    Err(v1::Error::invalid_argument("dead_letter_log", format!("{name} {reason}: name another log")))
 }
 
 async fn change(log: &Log, name: &QueueName, action: QueueAction) -> Result<v1::QueueChanged, v1::Error> {

@@ -1,11 +1,16 @@
 //! Adapts the queues of a log in a backup to the cluster into which they are restored.
 
+use std::collections::BTreeSet;
+
 use quipu_formats::stored;
 use quipu_protocol::{CursorName, LogName, QueueName, v1};
 
 use crate::services::group_settings::adopt_settings_of_queue;
 use crate::services::parse;
 use crate::services::permit::Permit;
+
+/// An id that no log has.
+const UNKNOWN_LOG: u64 = 1 << 52;
 
 /// Prepares the `saved` state of a log for its import. The restore puts `prefix` before the names of logs and groups.
 ///
@@ -36,6 +41,30 @@ pub(in crate::services) async fn prepare_restore(
     }
     saved.cursors.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(())
+}
+
+/// Removes the `omitted` cursors from `saved`, but none that says which dead letters were sent back. Without it, all would be
+/// offered again.
+///
+/// Such a cursor is moved into an unknown log if it is omitted, or if its dead-letter log is not among the `restored` ones.
+/// The next retry then asks where to begin. With its former id, the cursor could pass for a position in a new log.
+pub(in crate::services) fn omit_cursors(saved: &mut stored::LogState, omitted: &[String], restored: &BTreeSet<u64>) {
+    let omitted: BTreeSet<&String> = omitted.iter().collect();
+    let queues: BTreeSet<QueueName> = saved
+        .cursors
+        .iter()
+        .filter(|cursor| cursor.queue.is_some())
+        .filter_map(|cursor| queue_after(CursorName::QUEUES, &cursor.name))
+        .collect();
+    saved.cursors.retain_mut(|cursor| {
+        let is_omitted = omitted.contains(&cursor.name);
+        let counts_retries =
+            queue_after(CursorName::RETRIED, &cursor.name).is_some_and(|queue| queues.contains(&queue));
+        if counts_retries && (is_omitted || !restored.contains(&cursor.of)) {
+            cursor.of = UNKNOWN_LOG;
+        }
+        counts_retries || !is_omitted
+    });
 }
 
 /// Puts `prefix` before the id of the group, if `cursor` belongs to the queue of a share group.

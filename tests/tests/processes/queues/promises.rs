@@ -219,10 +219,10 @@ async fn log_sleeps_while_workers_wait_and_wakes_for_a_job_and_for_the_end_of_a_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn answer_outlasts_an_outage_that_its_lock_outlasts() {
+async fn answer_outlasts_an_outage_that_is_longer_than_its_lock() {
     let cluster = Cluster::start(1).await;
     let log = cluster.create("jobs").await;
-    let queue = create_queue(&cluster, "jobs", QueueConfig::default().lock(HOUR)).await;
+    let queue = create_queue(&cluster, "jobs", QueueConfig::default().lock(Duration::from_secs(10))).await;
     add_jobs(&cluster, &queue, ["done"]).await;
     let impatient = ClientConfig::new([cluster.node(1).address()]).retry_timeout(Duration::from_secs(2));
     let impatient = Client::new(impatient, system::environment()).expect("a client");
@@ -231,7 +231,7 @@ async fn answer_outlasts_an_outage_that_its_lock_outlasts() {
 
     cluster.kill_all();
     let confirmation = job.accept();
-    for _ in 0..2 {
+    for _ in 0..7 {
         within(impatient.list_logs()).await.expect_err("the client's time has passed");
     }
     cluster.start_all().await;

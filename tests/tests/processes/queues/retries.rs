@@ -86,3 +86,17 @@ async fn retried_job_is_skipped_by_the_other_queues_of_its_log_and_by_no_queue_o
     let stage = cluster.client().queue(&next_log, &"stage".parse().expect("a name"));
     assert_eq!(value(&next(&worker(&stage, 1)).await), "again");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dead_letters_are_neither_compacted_nor_left_behind_without_a_word() {
+    let cluster = Cluster::start(1).await;
+    cluster.create("jobs").await;
+    cluster.quipu(["log", "create", "table", "--cleanup-policy", "compact"]).succeeds().await;
+    let queue = create_queue(&cluster, "jobs", QueueConfig::default()).await;
+    reject_all(&cluster, &queue, &["bad"]).await;
+
+    cluster.quipu(["queue", "delete", "jobs"]).run().await.exits_with(2).mentions("has dead letters in jobs.dead");
+    let alter = |log| cluster.quipu(["queue", "alter", "jobs", "--dead-letter-log", log]);
+    alter("table").run().await.mentions("compacts its keys");
+    alter("other").succeeds().await.mentions("jobs.dead has dead letters");
+}

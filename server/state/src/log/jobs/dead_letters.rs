@@ -16,13 +16,14 @@ use quipu_formats::peer::StoreDeadLettersRequest;
 use quipu_formats::stored::commit_cursor::Expected;
 use quipu_formats::stored::{self, dead_letter::Cause};
 use quipu_protocol::batch::{self, BatchBuilder, BatchLimits, Compression, Header, Record};
-use quipu_protocol::queues::{Addressee, headers};
+use quipu_protocol::queues::headers;
 use quipu_protocol::{ConsumerGroupId, CursorName, LogConfig, LogName, Offset, QueueName, Timestamp, point};
 
 use super::proposals::{QueueAction, QueueCommands};
+use super::requests::Addressee;
 use crate::log::job_pages::{Content, Fault, PageReader, size_of_record};
 use crate::log::queue::{Job, Queue, Stage};
-use crate::log::{AppendConditions, BatchRefusal, DeadLetterLog, LogReplica, LogView, Timestamps, check_batch};
+use crate::log::{AppendConditions, DeadLetterLog, LogReplica, LogView, Timestamps, check_batch};
 
 /// Maximum number of dead letters in one batch.
 const MAX_LETTERS: usize = 500;
@@ -179,7 +180,7 @@ impl DeadLetterSender<'_> {
     async fn read(&self, unstored: &Unstored, target: &DeadLetterLog) -> Result<(Vec<Record>, u64), String> {
         let max_bytes = max_batch_bytes(&target.config).min(MAX_BATCH_BYTES);
         let now = self.commands.clock.wall();
-        let addressee = Addressee { log: self.log.key().group, queue: &unstored.queue };
+        let addressee = Addressee { log: self.log, queue: &unstored.queue };
         let mut records = Vec::new();
         let mut bytes = 0;
         let mut end = 0;
@@ -270,6 +271,7 @@ impl LogReplica {
         let conditions = AppendConditions {
             cursors: vec![stored::CarriedCommit { cursor, commit: Some(commit) }],
             user: letters.user.parse().ok(),
+            unblocks_trim: true,
             timestamps: if settings.append_time { Timestamps::OfAppend } else { Timestamps::OfProducer },
             ..AppendConditions::default()
         };
@@ -283,12 +285,12 @@ fn check_accepts(settings: &LogConfig, batch: &Bytes, now: Timestamp) -> Result<
     if settings.restoring.is_some() {
         return Err("the log is being restored".to_owned());
     }
+    if settings.is_compacted() {
+        return Err("the log compacts its keys, which would delete dead letters: choose another one".to_owned());
+    }
     // The sender has decoded these records within its own limit.
     let limits = BatchLimits { max_batch_bytes: usize::MAX, max_decompressed_bytes: 1 << 30, check_records: true };
     let inspected = batch::inspect(batch, &limits).map_err(|error| error.to_string())?;
     check_batch(settings, &inspected.header, inspected.oldest, now).map_err(|refusal| refusal.to_string())?;
-    if inspected.lacks_key && settings.is_compacted() {
-        return Err(BatchRefusal::NoKey.to_string());
-    }
     Ok(())
 }

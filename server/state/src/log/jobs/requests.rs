@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use quipu_formats::stored;
 use quipu_protocol::batch::Record;
-use quipu_protocol::queues::{Addressee, shortened_reason};
+use quipu_protocol::queues::{headers, shortened_reason};
 use quipu_protocol::v1::{self, Acknowledgement, Verdict};
 use quipu_protocol::{Offset, QueueName, point};
 use quipu_raft::group::BarrierError;
@@ -20,7 +20,7 @@ use quipu_raft::types::{LockedOffset, QueueAnswer, Worked};
 
 use super::proposals::{QueueAction, QueueError};
 use crate::log::job_pages::{Content, Page, size_of_record};
-use crate::log::{Holder, LogReplica, ReadError};
+use crate::log::{Holder, LogReplica, LogView, ReadError};
 
 /// Maximum number of corrections in one step. Each may skip a page of offsets without records. The worker then gets an
 /// empty answer, and asks again.
@@ -178,7 +178,7 @@ impl LogReplica {
     /// rejected. The records after `max_bytes`, or after a failed read, are returned to the queue.
     async fn sort(&self, queue: &QueueName, locked: &[LockedOffset], lock: u64, max_bytes: usize) -> Sorted {
         let reader = &self.inner.pages;
-        let addressee = Addressee { log: self.key().group, queue };
+        let addressee = Addressee { log: self, queue };
         let answer = |offset: Offset, verdict: Verdict| Acknowledgement {
             offset: offset.get(),
             lock,
@@ -230,6 +230,26 @@ impl LogReplica {
             sorted.correction.acknowledgements.push(answer(unread.offset, Verdict::Return));
         }
         sorted
+    }
+}
+
+/// A queue, as the receiver of its log's records.
+#[derive(Clone, Copy)]
+pub(super) struct Addressee<'a> {
+    pub(super) log: &'a LogView,
+    pub(super) queue: &'a QueueName,
+}
+
+impl Addressee<'_> {
+    /// Returns true unless `record` is a dead letter that was sent back to another queue of the log.
+    pub(super) fn gets(self, record: &Record) -> bool {
+        let header = record.headers.iter().find(|header| header.key == headers::ONLY_QUEUE);
+        let id = header.and_then(|header| str::from_utf8(header.value.as_deref()?).ok()?.parse::<u64>().ok());
+        let Some(id) = id else { return true };
+        let own = self.queue.cursor();
+        self.log
+            .state
+            .view(|log| log.cursors().queues().all(|(cursor, queue)| queue.id != id || cursor == own.as_str()))
     }
 }
 

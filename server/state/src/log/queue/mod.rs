@@ -161,8 +161,8 @@ impl Queue {
     /// Makes the records before `start` finished, and all others new.
     pub(super) fn seek(&mut self, start: Offset) {
         assert_eq!(self.jobs.dead().len(), 0, "a seek loses no dead letters");
+        self.lost_locks_end = self.lost_locks_end.max(self.next).max(start);
         self.next = start;
-        self.lost_locks_end = start;
         self.jobs = Jobs::default();
     }
 
