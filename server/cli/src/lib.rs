@@ -58,6 +58,7 @@ mod state;
 mod state_file;
 mod status;
 mod stdout;
+mod streams;
 mod tail;
 mod tier;
 mod top;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use quipu_admin::failure::with_causes;
 use quipu_sdk::{Client, Environment, Silence};
 
-use super::report;
+use super::streams::tell;
 
 /// Time without a response after which failed attempts are reported.
 const FAILING_FOR: Duration = Duration::from_secs(1);
@@ -41,7 +41,7 @@ pub(super) async fn watch(client: Client, environment: Environment) {
             && now >= next_report
             && let Some(message) = message(&silence)
         {
-            report(&message);
+            tell(&message).await;
             is_reported = true;
             next_report = now + REPORT_INTERVAL;
         }

@@ -3,6 +3,7 @@
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{self, Seek as _, Write as _};
+use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{ExitStatus, Stdio};
@@ -10,8 +11,11 @@ use std::process::{ExitStatus, Stdio};
 use quipu_sdk::{Job, Queue};
 use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::process::{Pid, Signal, kill_process_group};
-use tokio::io::AsyncReadExt as _;
+use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::{Child, Command};
+use tokio_util::sync::CancellationToken;
+
+use crate::streams::Stream;
 
 /// Maximum size of a key that the program gets, in bytes. A system limits the size of a process's environment.
 const MAX_KEY_BYTES: usize = 4 << 10;
@@ -19,10 +23,14 @@ const MAX_KEY_BYTES: usize = 4 << 10;
 /// Number of the last bytes of standard error that are searched for the reason of a failure.
 const ERROR_TAIL_BYTES: usize = 1 << 10;
 
+/// Maximum size of one read of a program's output, in bytes.
+const CHUNK_BYTES: usize = 64 << 10;
+
 /// A running program. Unless it has succeeded, dropping it kills the program and the processes that it has started. They
 /// would otherwise run beside the job's next attempt.
 ///
-/// It has a process group of its own, so that Ctrl-C reaches only the worker, which lets its jobs finish.
+/// It has a process group of its own, so that Ctrl-C reaches only the worker, which lets its jobs finish. Its output goes
+/// through the worker, so that a closed terminal does not make it fail after it has done its work.
 pub(super) struct Program {
     child: Child,
     /// Its process group; `None` once that needs no killing.
@@ -34,6 +42,17 @@ pub(super) struct Exit {
     pub(super) status: ExitStatus,
     /// The last line that it has written to standard error; empty if there is none.
     last_error: String,
+    /// The reason why a part of its standard output was discarded, if one was.
+    pub(super) output_error: Option<io::Error>,
+}
+
+/// The result of passing one of a program's streams on.
+#[derive(Default)]
+struct Passed {
+    /// The last bytes of the stream.
+    tail: Vec<u8>,
+    /// The first error of a write.
+    error: Option<io::Error>,
 }
 
 impl Program {
@@ -42,7 +61,7 @@ impl Program {
         let (program, arguments) = command.split_first().expect("the command line requires a program");
         let mut command = Command::new(program);
         let input = file_with(job.value.as_deref().unwrap_or_default())?;
-        command.args(arguments).stdin(input).stderr(Stdio::piped()).process_group(0);
+        command.args(arguments).stdin(input).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
         command.env("JOB_LOG", queue.log().as_str());
         command.env("JOB_QUEUE", queue.name().as_str());
         command.env("JOB_OFFSET", job.offset.to_string());
@@ -56,30 +75,33 @@ impl Program {
         Ok(Self { child, group })
     }
 
-    /// Passes the program's standard error on, and waits for its end.
+    /// Passes the program's output on, and waits for its end.
     pub(super) async fn wait(&mut self) -> io::Result<Exit> {
-        let mut stderr = self.child.stderr.take().expect("standard error is a pipe");
-        let mut tail = Vec::new();
-        let mut buffer = [0; 8 << 10];
-        let mut is_open = true;
-        // A process that the program has left behind may keep the pipe open. So the end of the pipe is not awaited, but its
-        // content is read before the program's end is noticed.
-        let status = loop {
-            tokio::select! {
-                biased;
-                read = stderr.read(&mut buffer), if is_open => match read {
-                    Ok(0) | Err(_) => is_open = false,
-                    Ok(length) => pass_on(&buffer[..length], &mut tail).await,
-                },
-                status = self.child.wait() => break status?,
-            }
+        let stdout = self.child.stdout.take().expect("standard output is a pipe");
+        let stderr = self.child.stderr.take().expect("standard error is a pipe");
+        let has_ended = CancellationToken::new();
+        let end = async {
+            let _announcement = has_ended.drop_guard_ref();
+            self.child.wait().await
         };
+        let (status, output, errors) =
+            tokio::join!(end, pass_on(stdout, Stream::Output, &has_ended), pass_on(stderr, Stream::Error, &has_ended));
+        let tail = String::from_utf8_lossy(&errors.tail);
+        let last_error = tail.lines().map(str::trim).rfind(|line| !line.is_empty()).unwrap_or_default();
+        let last_error = last_error.replace(char::is_control, " ");
+        Ok(Exit { last_error, output_error: output.error, ..self.on_end(status?) })
+    }
+
+    /// Returns the program's end, if it has ended. It may have, while [`wait`](Self::wait) waits for a reader of its output.
+    pub(super) fn exit(&mut self) -> io::Result<Option<Exit>> {
+        Ok(self.child.try_wait()?.map(|status| self.on_end(status)))
+    }
+
+    fn on_end(&mut self, status: ExitStatus) -> Exit {
         if status.success() {
             self.group = None;
         }
-        let tail = String::from_utf8_lossy(&tail);
-        let last_error = tail.lines().map(str::trim).rfind(|line| !line.is_empty()).unwrap_or_default();
-        Ok(Exit { status, last_error: last_error.replace(char::is_control, " ") })
+        Exit { status, last_error: String::new(), output_error: None }
     }
 }
 
@@ -117,16 +139,31 @@ fn file_with(value: &[u8]) -> io::Result<File> {
     Ok(file)
 }
 
-/// Writes `bytes` to standard error, and keeps the last ones in `tail`.
-async fn pass_on(bytes: &[u8], tail: &mut Vec<u8>) {
-    tail.extend_from_slice(bytes);
-    tail.drain(..tail.len().saturating_sub(ERROR_TAIL_BYTES));
-    write_to_standard_error(bytes.to_vec()).await;
+/// Writes all that a program has written into `pipe` to `stream`.
+///
+/// A process that the program has left behind may keep the pipe open. So once the program `has_ended`, only the pipe's present
+/// content is read.
+async fn pass_on(mut pipe: impl AsyncRead + AsFd + Unpin, stream: Stream, has_ended: &CancellationToken) -> Passed {
+    let mut passed = Passed::default();
+    let mut buffer = vec![0; CHUNK_BYTES];
+    while let Some(Ok(length @ 1..)) = has_ended.run_until_cancelled(pipe.read(&mut buffer)).await {
+        passed.write(stream, buffer[..length].to_vec()).await;
+    }
+    let unread = rustix::io::ioctl_fionread(&pipe).unwrap_or(0);
+    let mut rest = Vec::new();
+    if unread > 0 && pipe.take(unread).read_to_end(&mut rest).await.is_ok() {
+        passed.write(stream, rest).await;
+    }
+    passed
 }
 
-/// Writes `bytes` to standard error. If nobody reads that, only the caller waits, and the locks of all jobs are still renewed.
-#[expect(clippy::disallowed_methods, reason = "the command line is not simulated")]
-pub(super) async fn write_to_standard_error(bytes: Vec<u8>) {
-    // No job depends on the outcome.
-    let _ = tokio::task::spawn_blocking(move || io::stderr().write_all(&bytes)).await;
+impl Passed {
+    /// Writes `bytes` to `stream`, unless an earlier write has failed.
+    async fn write(&mut self, stream: Stream, bytes: Vec<u8>) {
+        self.tail.extend_from_slice(&bytes);
+        self.tail.drain(..self.tail.len().saturating_sub(ERROR_TAIL_BYTES));
+        if self.error.is_none() {
+            self.error = stream.write(bytes).await.err();
+        }
+    }
 }

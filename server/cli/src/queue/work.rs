@@ -16,10 +16,11 @@ use quipu_sdk::units::{duration_text, parse_duration};
 use quipu_sdk::{Client, Confirmation, Environment, Job, Offset, Queue, QueueError, Worker, WorkerConfig};
 use tokio_util::sync::CancellationToken;
 
-use super::program::{Exit, Program, write_to_standard_error};
+use super::program::{Exit, Program};
 use super::target::Target;
 use crate::report;
 use crate::signals::Signals;
+use crate::streams::tell;
 
 /// The exit code with which a program rejects its job: `EX_DATAERR` of sysexits.h.
 const REJECT_CODE: i32 = 65;
@@ -161,16 +162,21 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Runs the program for `job`, and answers. Fails if the program cannot be run, which is no fault of the job.
+    /// Runs the program for `job`, and answers. Fails if the program cannot be run or its output is lost,
+    /// which is no fault of the job.
     async fn work_on(&self, job: Job) -> Result<(), Failure> {
         let offset = job.offset;
-        let end = match self.attempt(&job).await {
+        let mut end = match self.attempt(&job).await {
             Ok(end) => end,
             Err(error) => {
                 self.confirm(offset, job.give_back()).await;
                 return Err(Failure::system(format!("run {}", self.arguments.command[0].display()), &error));
             }
         };
+        let output_error = if let End::Exited(exit) = &mut end { exit.output_error.take() } else { None };
+        if output_error.is_some() {
+            self.stop_slots();
+        }
         match end {
             End::Exited(exit) if exit.status.success() => {
                 if self.confirm(offset, job.accept()).await {
@@ -191,20 +197,22 @@ impl Run<'_> {
             End::LockLost(error) => tell(&format!("killed the program of job {offset}: {}", with_causes(&error))).await,
             End::Aborted => drop(job.give_back()),
         }
-        Ok(())
+        output_error.map_or(Ok(()), |error| Err(Failure::system(format!("write the output of job {offset}"), &error)))
     }
 
     /// Runs the program until it ends, or has to be killed.
     async fn attempt(&self, job: &Job) -> std::io::Result<End> {
         let mut program = Program::start(&self.arguments.command, &self.queue, job)?;
         let limit = self.arguments.job_timeout;
-        Ok(tokio::select! {
+        let end = tokio::select! {
             biased;
             () = self.abort.cancelled() => End::Aborted,
             error = self.keep_locked(job) => End::LockLost(error),
             () = self.clock.sleep(limit.unwrap_or_default()), if limit.is_some() => End::TimedOut(limit.unwrap_or_default()),
             exit = program.wait() => End::Exited(exit?),
-        })
+        };
+        let is_cut_short = matches!(end, End::Aborted | End::TimedOut(_));
+        Ok(if is_cut_short { program.exit()?.map_or(end, End::Exited) } else { end })
     }
 
     /// Renews the lock of `job` until that is refused. While the cluster is unavailable, the lock's time stands still.
@@ -281,11 +289,6 @@ impl Run<'_> {
         }
         std::future::pending().await
     }
-}
-
-/// Same as [`report`], but it never keeps other slots from renewing their locks.
-async fn tell(message: &str) {
-    write_to_standard_error(format!("quipu: {message}\n").into_bytes()).await;
 }
 
 /// Returns the time between the failed `attempt`, which counts from 1, and the next one.

@@ -146,8 +146,24 @@ async fn processes_of_a_failed_attempt_do_not_run_beside_the_next_one() {
     let cluster = Cluster::start(1).await;
     cluster.quipu(["queue", "create", "jobs"]).succeeds().await;
     cluster.quipu(["append", "jobs"]).input("job\n").succeeds().await;
-    // The command ends only when nothing has its standard output any more.
-    let program = r#"[ "$JOB_ATTEMPT" = 2 ] || { (sleep 5; echo left behind) & exit 1; }"#;
-    let work = cluster.quipu(["queue", "work", "jobs", "--until-empty", "--", "sh", "-c", program]);
+    // Each attempt locks the file, and a process that it has left behind keeps that lock.
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let program = r#"exec 9>"$0"; flock 9; [ "$JOB_ATTEMPT" = 2 ] || { sleep 600 & exit 1; }"#;
+    let path = file.path().to_str().expect("a text");
+    let work = cluster.quipu(["queue", "work", "jobs", "--until-empty", "--", "sh", "-c", program, path]);
     work.succeeds().await.prints("");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn closed_output_stops_the_worker_and_fails_no_job() {
+    let cluster = Cluster::start(1).await;
+    cluster.create("jobs").await;
+    let queue = create_queue(&cluster, "jobs", QueueConfig::default()).await;
+    let mut worker = cluster.quipu(["queue", "work", "jobs", "--", "echo", "done"]).spawn();
+    drop(worker.stdout.take().expect("a pipe"));
+    add_jobs(&cluster, &queue, ["first", "second"]).await;
+
+    assert!(!within(worker.wait()).await.expect("has ended").success());
+    let after = within(queue.describe()).await.expect("a description");
+    assert_eq!((after.totals.accepted, after.waiting, after.totals.redelivered), (1, 1, 0));
 }
