@@ -299,9 +299,11 @@ async fn workers_free_full_disks_although_the_first_job_is_a_dead_letter() {
         let job = within(worker.next()).await.expect("a job");
         drop(if job.offset.get() == 0 { job.reject("") } else { job.accept() });
     }
-    eventually("the log is trimmed", async || match cluster.describe("jobs").await.range.start() {
-        start if start == end => Ok(()),
-        start => Err(format!("it starts at {start}: {:?}", queue.describe().await)),
+    // The backup pauses the trims again whenever the disks have some room. So new jobs keep them full.
+    eventually("the finished jobs are trimmed", async || {
+        cluster.quipu(["append", "jobs", "--timeout", "3"]).input(portion(0)).run().await;
+        let start = cluster.describe("jobs").await.range.start();
+        if start == end { Ok(()) } else { Err(format!("the log starts at {start}: {:?}", queue.describe().await)) }
     })
     .await;
     assert_eq!(cluster.describe("jobs.dead").await.range.end().get(), 1);

@@ -315,6 +315,9 @@ async fn refused_deletion_of_a_group_leaves_the_offsets_of_all_its_partitions() 
     let (node, mut kafka) = with_topic(2).await;
     assert_eq!(kafka.produce(0, batch(&["bad"])).await, Ok(0));
     assert_eq!(kafka.set_on_group(&[EARLIEST, ("errors.deadletterqueue.topic.name", "dlq.missing")]).await, OK);
+    for epoch in [0, -1] {
+        assert_eq!(kafka.share_heartbeat("ann", epoch).await.error_code, OK);
+    }
     let at_start = |partition_index| alter_share_group_offsets::RequestPartition { partition_index, start_offset: 0 };
     let topic = alter_share_group_offsets::RequestTopic {
         topic_name: TOPIC.into(),
