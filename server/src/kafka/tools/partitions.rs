@@ -7,6 +7,7 @@ use std::sync::Arc;
 use quipu_kafka::describe_topic_partitions::{self as describe, Cursor};
 use quipu_kafka::{ErrorCode, metadata};
 use quipu_node::Locations;
+use quipu_protocol::LogId;
 use quipu_state::Topic;
 
 use crate::kafka::call::{Call, int};
@@ -29,6 +30,7 @@ enum Entry {
 ///
 /// 1. The page is filled with partitions in the order of their topics' names, from the cursor on.
 /// 2. Their leaders and replicas are located at once.
+/// 3. If a topic was deleted meanwhile, both steps are repeated once. It would seem to have lost its leaders.
 pub(in crate::kafka) async fn describe_topic_partitions(
     call: &Call,
     request: describe::Request,
@@ -47,14 +49,14 @@ pub(in crate::kafka) async fn describe_topic_partitions(
     }
 
     let limit = request.response_partition_limit.clamp(1, MAX_PAGE_PARTITIONS).cast_unsigned() as usize;
-    let (entries, next_cursor) = fill_page(call, names, request.cursor.unwrap_or_default(), limit).await;
-    let mut logs = BTreeSet::new();
-    for entry in &entries {
-        if let Entry::Found(topic, numbers) = entry {
-            logs.extend(topic.partitions[numbers.clone()].iter().copied());
-        }
+    let cursor = request.cursor.unwrap_or_default();
+    let (mut entries, mut next_cursor) = fill_page(call, names.clone(), cursor.clone(), limit).await;
+    let logs = partitions_in(&entries);
+    let mut locations = locate(call, &logs).await?;
+    if logs.iter().any(|log| !locations.logs.contains_key(log)) {
+        (entries, next_cursor) = fill_page(call, names, cursor, limit).await;
+        locations = locate(call, &partitions_in(&entries)).await?;
     }
-    let locations = locate(call, &logs).await?;
 
     let mut topics = Vec::new();
     for entry in entries {
@@ -66,6 +68,17 @@ pub(in crate::kafka) async fn describe_topic_partitions(
         }
     }
     Ok(describe::Response { topics, next_cursor, throttle_time_ms: 0 })
+}
+
+/// Returns the logs of the partitions on a page.
+fn partitions_in(entries: &[Entry]) -> BTreeSet<LogId> {
+    let mut logs = BTreeSet::new();
+    for entry in entries {
+        if let Entry::Found(topic, numbers) = entry {
+            logs.extend(topic.partitions[numbers.clone()].iter().copied());
+        }
+    }
+    logs
 }
 
 /// Looks up topics from `cursor` on, until the page has `limit` partitions. Also returns the cursor of the next page.
