@@ -403,6 +403,10 @@ pub(super) async fn delete_groups(
 async fn delete_group(call: &Call, group_id: &str) -> ErrorCode {
     let request = v1::DeleteConsumerGroupRequest { group: group_id.to_owned() };
     let deleted = call.services.delete_consumer_group(call.sender.clone(), request).await;
+    // A share group with unstored dead letters. With the usual code, tools would repeat the request until their timeout.
+    if matches!(deleted, Err(v1::Error { kind: Some(v1::error::Kind::QueueRefused(_)), .. })) {
+        return ErrorCode::POLICY_VIOLATION;
+    }
     let is_valid_id = group_id.parse::<ConsumerGroupId>().is_ok();
     match deleted.map_err(Failure::of_group) {
         Ok(deleted) if deleted.changed => ErrorCode::NONE,

@@ -328,6 +328,6 @@ async fn refused_deletion_of_a_group_leaves_the_offsets_of_all_its_partitions() 
     assert_eq!(ann.fetch(1).await, [(0, 1)]);
     assert_eq!(ann.acknowledge(&[(0..=0, REJECT)]).await, OK);
 
-    assert_ne!(delete_group(&mut kafka).await, OK);
+    assert_eq!(delete_group(&mut kafka).await, ErrorCode::POLICY_VIOLATION);
     assert_eq!(kafka.share_offsets().await, Ok(vec![(0, 0), (0, 0)]));
 }
