@@ -16,8 +16,8 @@ use quipu_state::{
 };
 
 use super::log::Log;
-use super::parse;
 use super::permit::Permit;
+use super::{parse, queues};
 
 pub(super) async fn commit_cursor(
     permit: &Permit,
@@ -103,8 +103,9 @@ pub(super) async fn release_hold(
     permit: &Permit,
     request: v1::ReleaseHoldRequest,
 ) -> Result<v1::ReleaseHoldResponse, v1::Error> {
-    parse::<CursorName>("cursor", &request.cursor)?;
+    let name = parse("cursor", &request.cursor)?;
     let log = Log::open(permit, request.log_id).await?;
+    queues::authorize_release(permit, &log, &name).await?;
     let released = log.replica()?.release_hold(request.cursor, request.number).await;
     let released = released.map_err(|error| log.refused(error))?;
     Ok(v1::ReleaseHoldResponse { released, log_id: log.id().get() })

@@ -3,7 +3,7 @@
 //! | who may | do |
 //! |---|---|
 //! | `read` on the log | create a queue, and work on any queue of the log |
-//! | also its owner, or `alter` on the log | alter it, move it, or delete it |
+//! | also its owner, or `alter` on the log | alter it, move it, delete it, or release its hold |
 //! | also `append` on a log | make that the dead-letter log |
 //! | also `delete` on the log | let the queue trim |
 //!
@@ -20,7 +20,7 @@ use std::sync::Arc;
 use quipu_formats::stored;
 use quipu_protocol::access::Action;
 use quipu_protocol::v1::error::Kind;
-use quipu_protocol::{ClusterLevel, LogConfig, LogName, QueueName, Writers, v1};
+use quipu_protocol::{ClusterLevel, CursorName, LogConfig, LogName, QueueName, Writers, v1};
 use quipu_raft::QueueRefusal;
 use quipu_state::QueueAction;
 
@@ -104,6 +104,21 @@ pub(super) async fn list_queues(
     let log = Log::open(permit, request.log_id).await?;
     let queues = log.replica()?.queues().await.map_err(|error| log.unanswered(error))?;
     Ok(v1::ListQueuesResponse { queues, log_id: log.id().get() })
+}
+
+/// If `cursor` is the position of a queue, checks that the caller may alter that queue. Without its hold, it can lose jobs.
+pub(super) async fn authorize_release(permit: &Permit, log: &Log, cursor: &CursorName) -> Result<(), v1::Error> {
+    let Some(name) = queue_after(CursorName::QUEUES, cursor.as_str()) else { return Ok(()) };
+    let exists = authorize_as_owner(permit, log, &name).await?.is_some();
+    if exists && let Some(group) = name.share_group() {
+        permit.for_need(Need::ConsumerGroup(Action::AlterConfigs, group)).await?;
+    }
+    Ok(())
+}
+
+/// Returns the name of a queue, if the name of `cursor` consists of `kind` and such a name.
+fn queue_after(kind: &str, cursor: &str) -> Option<QueueName> {
+    cursor.strip_prefix(kind)?.parse().ok()
 }
 
 /// Parses the name of a queue, and checks that the cluster's level has queues. The queue of a share group needs `action`

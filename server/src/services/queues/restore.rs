@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use quipu_formats::stored;
 use quipu_protocol::{CursorName, LogName, QueueName, v1};
 
+use super::queue_after;
 use crate::services::group_settings::adopt_settings_of_queue;
 use crate::services::parse;
 use crate::services::permit::Permit;
@@ -76,9 +77,4 @@ fn rename_share_group(cursor: &mut stored::Cursor, prefix: &str) -> Result<(), v
         }
     }
     Ok(())
-}
-
-/// Returns the name of a queue, if the name of `cursor` consists of `kind` and such a name.
-fn queue_after(kind: &str, cursor: &str) -> Option<QueueName> {
-    cursor.strip_prefix(kind)?.parse().ok()
 }

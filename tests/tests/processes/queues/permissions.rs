@@ -24,6 +24,9 @@ async fn settings_of_a_queue_need_their_own_permissions_and_dead_letters_stop_wi
     cluster.quipu_as("ann", PASSWORD, trim).is_refused().await.mentions("delete on \"jobs\"");
     cluster.quipu_as("ann", PASSWORD, ["queue", "alter", "jobs", "--lock", "1m"]).succeeds().await;
     cluster.quipu_as("bob", PASSWORD, ["queue", "delete", "jobs"]).is_refused().await.mentions("alter on \"jobs\"");
+    let release = ["cursor", "release", "jobs", "queue/default"];
+    cluster.quipu_as("bob", PASSWORD, release).is_refused().await.mentions("alter on \"jobs\"");
+    cluster.quipu_as("ann", PASSWORD, release).succeeds().await;
     let of_group = ["queue", "create", "jobs", "--name", "share/web", "--discard-dead-letters"];
     cluster.quipu_as("bob", PASSWORD, of_group).is_refused().await.mentions("web");
 
