@@ -86,6 +86,14 @@ pub enum DeadLetterError {
         /// The offset in the other log before which the letters were sent back.
         position: Offset,
     },
+    /// The first letter that the call names is after the end of the dead-letter log.
+    #[error("there is no dead letter {letter}, since their log ends at {end}: see `quipu queue dead-letters`")]
+    UnknownLetter {
+        /// The offset that the call has named.
+        letter: Offset,
+        /// The end of the dead-letter log.
+        end: Offset,
+    },
     /// The queue's log compacts its keys, so that an old job would replace the newer record of its key.
     #[error(
         "{log} compacts its keys, so an old job would replace a newer record: read the dead letters, and append those \
@@ -131,6 +139,7 @@ impl DeadLetterError {
         match self {
             Self::NoDeadLetterLog
             | Self::OtherDeadLetterLog { .. }
+            | Self::UnknownLetter { .. }
             | Self::CompactedLog { .. }
             | Self::TooLarge { .. } => false,
             Self::Queue(error) => error.is_retryable(),
@@ -146,6 +155,7 @@ impl DeadLetterError {
             self,
             Self::NoDeadLetterLog
                 | Self::OtherDeadLetterLog { .. }
+                | Self::UnknownLetter { .. }
                 | Self::CompactedLog { .. }
                 | Self::TooLarge { retried: 0, .. }
                 | Self::Queue(_)

@@ -61,6 +61,9 @@ impl DeadLetters {
         let cluster = &queue.cluster;
         let found = offsets(cluster, Target::Leader(name.clone()), name, 0, Consistency::Linearizable).await;
         let found = found.map_err(|error| QueueError::from(LogError::of(name, error)))?;
+        if let Some(letter) = from.filter(|from| *from > found.range.end()) {
+            return Err(DeadLetterError::UnknownLetter { letter, end: found.range.end() });
+        }
         let log = LogId::new(found.log_id);
         let cursor = Cursor::new(Arc::clone(cluster), queue.log_ref(), queue.name.retry_cursor());
         let retried = cursor.get().await?;

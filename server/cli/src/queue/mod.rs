@@ -192,7 +192,7 @@ async fn create(arguments: &CreateArguments, client: &Client) -> Result<(), Fail
     let queue = arguments.target.open(client)?;
     let config = arguments.settings.to_config()?;
     config.check().map_err(|error| Failure::Usage(error.to_string()))?;
-    create_log_unless_it_exists(&queue, arguments.from, client).await?;
+    create_log_unless_it_exists(&queue, arguments, client).await?;
     let outcome = if queue.create_at(arguments.from, config).await? { "created" } else { "found" };
     let dead_letters = match queue.describe().await?.dead_letter_log {
         Some(log) => format!("its dead letters go to {log}"),
@@ -202,14 +202,29 @@ async fn create(arguments: &CreateArguments, client: &Client) -> Result<(), Fail
     Ok(())
 }
 
-async fn create_log_unless_it_exists(queue: &Queue, from: QueueStart, client: &Client) -> Result<(), Failure> {
+async fn create_log_unless_it_exists(
+    queue: &Queue,
+    arguments: &CreateArguments,
+    client: &Client,
+) -> Result<(), Failure> {
     let log = queue.log();
     match client.describe_log(log).await {
         Err(LogError::UnknownLog { .. }) => {}
         described => return Ok(described.map(drop)?),
     }
+    if let Ok(topic) = log.as_str().parse()
+        && client.describe_topic(&topic).await.is_ok()
+    {
+        return Err(Failure::Refused(format!(
+            "{log} is a topic, and a queue belongs to one log: name a partition, such as {log}/0, or use a share group"
+        )));
+    }
     // A command that is refused should leave no log behind.
-    if matches!(from, QueueStart::Offset(offset) if offset > Offset::ZERO) {
+    let Settings { dead_letter_log, discard_dead_letters, .. } = &arguments.settings;
+    if dead_letter_log.is_none() && !discard_dead_letters && format!("{log}.dead").parse::<LogName>().is_err() {
+        return Err(Failure::Usage("the log's name is too long to get `.dead`: pass --dead-letter-log".to_owned()));
+    }
+    if matches!(arguments.from, QueueStart::Offset(offset) if offset > Offset::ZERO) {
         return Err(Failure::Refused(format!("there is no log {log}, and a new one has no such offset: omit --from")));
     }
     let level = client.cluster_level().await?;

@@ -100,3 +100,18 @@ async fn queue_does_not_trim_what_a_backup_may_still_need() {
     .await;
     assert_eq!(start_of("saved").await, 0);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn queue_that_is_restored_without_its_dead_letter_log_asks_which_letters_were_sent_back() {
+    let former = Cluster::start(1).await;
+    drop(back_up_a_queue(&former).await);
+    former.quipu(["queue", "retry", "jobs"]).succeeds().await.shows("sent 1 dead letter");
+    let store = tempfile::tempdir().expect("a directory");
+    former.quipu(["backup", "create", "--store", path(&store)]).succeeds().await;
+
+    let cluster = Cluster::start(1).await;
+    for log in ["jobs", "jobs.dead"] {
+        cluster.quipu(["restore", "--store", path(&store), log]).succeeds().await;
+    }
+    cluster.quipu(["queue", "retry", "jobs"]).is_refused().await.mentions("--from 1");
+}

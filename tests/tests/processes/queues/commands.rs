@@ -167,3 +167,14 @@ async fn closed_output_stops_the_worker_and_fails_no_job() {
     let after = within(queue.describe()).await.expect("a description");
     assert_eq!((after.totals.accepted, after.waiting, after.totals.redelivered), (1, 1, 0));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refused_creation_names_the_next_step_and_leaves_no_log() {
+    let cluster = Cluster::start(1).await;
+    cluster.quipu(["topic", "create", "orders"]).succeeds().await;
+    cluster.quipu(["queue", "create", "orders"]).is_refused().await.mentions("such as orders/0");
+
+    let long_name = "x".repeat(253);
+    cluster.quipu(["queue", "create", &long_name]).run().await.exits_with(2).mentions("--dead-letter-log");
+    cluster.quipu(["read", &long_name]).is_refused().await.mentions("there is no log");
+}

@@ -37,6 +37,7 @@ async fn letter_that_is_too_large_is_named_and_can_be_skipped_and_the_doctor_kno
     let refused = cluster.quipu(["queue", "retry", "jobs"]).is_refused().await;
     refused.mentions("dead letter 1 needs").mentions("--from 2");
     cluster.quipu(["doctor"]).run().await.shows("has had 3 dead letters");
+    cluster.quipu(["queue", "retry", "jobs", "--from", "4"]).is_refused().await.mentions("their log ends at 3");
     cluster.quipu(["queue", "retry", "jobs", "--from", "2"]).succeeds().await.shows("sent 1 dead letter");
     cluster.quipu(["queue", "retry", "jobs", "--from", "0"]).succeeds().await.shows("sent 0 dead letters");
     cluster.quipu(["read", "jobs", "--from", "3"]).succeeds().await.prints("first\nlast\n");
