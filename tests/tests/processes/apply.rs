@@ -1,7 +1,9 @@
 //! `quipu apply` and `quipu export`.
 
+use quipu_kafka::alter_partition_reassignments::{Request, RequestPartition, RequestTopic};
 use quipu_tests::{Cluster, Secured};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+use crate::kafka;
 
 /// Exit code of a dry run that has found a difference.
 const DIFFERS: i32 = 5;
@@ -195,13 +197,12 @@ async fn pipeline_revokes_its_own_rights_last() {
 #[tokio::test(flavor = "multi_thread")]
 async fn partition_with_fewer_replicas_counts_as_a_difference() {
     let cluster = Cluster::of(3).prepare();
-    let kafka = format!("127.0.0.1:{}", cluster.ports().get(6));
-    cluster.node(1).add_flags(&["--kafka", &kafka]);
+    cluster.node(1).add_flags(&["--kafka", &kafka::address(&cluster)]);
     cluster.start_all().await;
     let chosen = file(&cluster, "chosen.toml", "[topics.orders]\npartitions = 3\nreplicas = 3");
     let omitted = file(&cluster, "omitted.toml", "[topics.orders]\npartitions = 3");
     cluster.quipu(["apply", &chosen]).succeeds().await;
-    reassign_to_node_1(&kafka, "orders", 1).await;
+    reassign_to_node_1(&cluster, "orders", 1).await;
     assert_eq!(cluster.describe("orders/1").await.log.config.replicas, Some(1));
 
     for path in [&chosen, &omitted] {
@@ -221,23 +222,9 @@ fn file(cluster: &Cluster, name: &str, text: &str) -> String {
     path.display().to_string()
 }
 
-/// Sends version 0 of Kafka's AlterPartitionReassignments, which is the only way to change a single partition.
-async fn reassign_to_node_1(address: &str, topic: &str, partition: i32) {
-    // A compact length is one more than the number of items.
-    const ONE_ITEM: &[u8] = &[2];
-    const NO_TAGS: &[u8] = &[0];
-    let key_and_version = [0, 45, 0, 0];
-    let correlation_and_client = [0, 0, 0, 1, 0, 0];
-    let timeout_ms = 30_000_i32.to_be_bytes();
-    let name_length = [u8::try_from(topic.len() + 1).expect("a short name")];
-    let header = [&key_and_version[..], &correlation_and_client, NO_TAGS].concat();
-    let replicas = [&partition.to_be_bytes()[..], ONE_ITEM, &1_i32.to_be_bytes(), NO_TAGS].concat();
-    let topic = [&name_length[..], topic.as_bytes(), ONE_ITEM, &replicas, NO_TAGS].concat();
-    let request = [&header[..], &timeout_ms, ONE_ITEM, &topic, NO_TAGS].concat();
-
-    let network = quipu_sdk::system::environment().network;
-    let mut connection = network.connect(address).await.expect("the node listens");
-    connection.write_u32(u32::try_from(request.len()).expect("a short request")).await.expect("it is open");
-    connection.write_all(&request).await.expect("it is open");
-    connection.read_u32().await.expect("an answer");
+/// Sends Kafka's AlterPartitionReassignments, which is the only way to change a single partition.
+async fn reassign_to_node_1(cluster: &Cluster, topic: &str, partition_index: i32) {
+    let partitions = vec![RequestPartition { partition_index, replicas: Some(vec![1]) }];
+    let topics = vec![RequestTopic { name: topic.into(), partitions }];
+    kafka::call(cluster, &Request { topics, ..Default::default() }).await;
 }

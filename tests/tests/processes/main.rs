@@ -32,6 +32,7 @@ mod gameday;
 mod groups;
 mod inputs;
 mod internal_groups;
+mod kafka;
 mod leadership;
 mod lost_chunks;
 mod moved_address;
