@@ -143,6 +143,8 @@ pub struct QueueDescription {
     pub dead_letter_problem: Option<String>,
     /// Time since the last job has become a dead letter; `None` if there is none, or if all were sent back since.
     pub dead_letter_age: Option<Duration>,
+    /// Time since the last record was trimmed before the queue had finished it; `None` if there is none.
+    pub trimmed_age: Option<Duration>,
     /// Number of workers that have a lock.
     pub workers: u64,
     /// Time since the oldest unfinished record was appended; `None` if there is none, or if the time cannot be read now.
@@ -201,6 +203,7 @@ impl TryFromMessage<v1::QueueDescription> for QueueDescription {
             unstored_dead_letters: queue.unstored_dead_letters,
             dead_letter_problem: non_empty(queue.dead_letter_problem),
             dead_letter_age: queue.dead_letter_age_ms.map(Duration::from_millis),
+            trimmed_age: queue.trimmed_age_ms.map(Duration::from_millis),
             workers: queue.workers,
             oldest_age: queue.oldest_age_ms.map(Duration::from_millis),
             is_holding: queue.is_holding,

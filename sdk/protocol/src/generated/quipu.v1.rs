@@ -8636,6 +8636,9 @@ pub struct QueueDescription {
     /// one, and a restored queue has that of its original.
     #[prost(fixed64, tag = "16")]
     pub id: u64,
+    /// Time since the last unfinished record was trimmed, ms. Unset if there is none.
+    #[prost(uint64, optional, tag = "17")]
+    pub trimmed_age_ms: ::core::option::Option<u64>,
 }
 /// Numbers of jobs since the creation of a queue.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

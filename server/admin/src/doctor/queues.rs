@@ -12,8 +12,8 @@ use crate::escape::{command_line, quoted};
 
 /// Age from which the oldest job of a queue is reported, if jobs wait for a worker.
 const MAX_JOB_AGE: Duration = Duration::from_secs(3_600);
-/// Time for which a dead letter is reported, unless it is sent back.
-const DEAD_LETTER_NOTICE: Duration = Duration::from_secs(86_400);
+/// Time for which a lost job is reported, and a dead letter unless it is sent back.
+const NOTICE: Duration = Duration::from_secs(86_400);
 
 /// A queue, and its log.
 struct Subject<'a> {
@@ -27,8 +27,13 @@ pub(super) fn check(survey: &Survey) -> Vec<Finding> {
     for (log, content) in survey.logs.values() {
         for queue in &content.queues {
             let subject = Subject { log: &log.name, queue };
-            let checks =
-                [subject.unstored_dead_letters(), subject.backlog(), subject.dead_letters(), subject.ended_hold()];
+            let checks = [
+                subject.unstored_dead_letters(),
+                subject.backlog(),
+                subject.dead_letters(),
+                subject.lost_jobs(),
+                subject.ended_hold(),
+            ];
             findings.extend(checks.into_iter().flatten());
         }
     }
@@ -67,12 +72,21 @@ impl Subject<'_> {
     }
 
     fn dead_letters(&self) -> Option<Finding> {
-        let age = self.queue.dead_letter_age.filter(|age| *age <= DEAD_LETTER_NOTICE)?;
+        let age = self.queue.dead_letter_age.filter(|age| *age <= NOTICE)?;
         let letters = counted(self.queue.totals.dead_letters, "dead letter", "dead letters");
         let title = format!("{} has had {letters}, the last one {} ago", self.title(), TimeSpan(age));
         let reason =
             "These jobs were not done. Once the cause is gone, `quipu queue retry` sends them back. See their reasons:";
         Some(Warning.of("dead-letters", self.log, title).advice(reason, self.command("queue dead-letters", "")))
+    }
+
+    fn lost_jobs(&self) -> Option<Finding> {
+        let age = self.queue.trimmed_age.filter(|age| *age <= NOTICE)?;
+        let records = counted(self.queue.totals.trimmed, "unfinished record", "unfinished records");
+        let title = format!("{} has lost {records}, the last one {} ago", self.title(), TimeSpan(age));
+        let reason =
+            "Retention or a trim has deleted them while the queue did not hold them. Check its hold, and its workers:";
+        Some(Warning.of("lost-jobs", self.log, title).advice(reason, self.command("queue describe", "")))
     }
 
     fn ended_hold(&self) -> Option<Finding> {
@@ -81,10 +95,7 @@ impl Subject<'_> {
             return None;
         }
         let jobs = counted(queue.unfinished(), "unfinished job", "unfinished jobs");
-        let title = match queue.totals.trimmed {
-            0 => format!("{} does not hold its records, and has {jobs}", self.title()),
-            lost => format!("{} does not hold its records: it has {jobs}, and has lost {lost}", self.title()),
-        };
+        let title = format!("{} does not hold its records, and has {jobs}", self.title());
         let reason = "Its hold was released, or has reached a limit of the log. So retention may delete its jobs. Hold them again:";
         Some(Warning.of("queue-hold", self.log, title).advice(reason, self.command("queue alter", "--hold on")))
     }

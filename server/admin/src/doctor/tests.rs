@@ -247,6 +247,8 @@ fn troubles_of_queues_are_found() {
     check(with(|queue| queue.dead_letter_age = Some(Duration::from_secs(90_000))), "");
     check(with(|queue| queue.dead_letter_age = Some(Duration::ZERO)), "$ quipu queue dead-letters t/0");
     check(with(|queue| queue.dead_letter_problem = Some("no log".to_owned())), "$ quipu queue describe t/0");
+    check(with(|queue| queue.trimmed_age = Some(Duration::from_secs(90_000))), "");
+    check(with(|queue| queue.trimmed_age = Some(Duration::from_secs(7_200))), "2 hours ago $ quipu queue describe t/0");
     let unheld = |queue: &mut QueueDescription| {
         queue.name = "a b".parse().expect("a name");
         queue.hold = true;

@@ -172,6 +172,7 @@ fn to_json(log: &LogName, queue: &QueueDescription) -> Value {
         "dead_letter_age_ms": queue.dead_letter_age.map(|age| age.as_millis()),
         "discarded": queue.totals.discarded,
         "trimmed": queue.totals.trimmed,
+        "trimmed_age_ms": queue.trimmed_age.map(|age| age.as_millis()),
         "unstored_dead_letters": queue.unstored_dead_letters,
         "dead_letter_problem": queue.dead_letter_problem,
         "is_holding": queue.is_holding,

@@ -465,6 +465,9 @@ pub struct Queue {
     /// No job from this offset on has lost a lock without its worker's answer.
     #[prost(uint64, tag = "9")]
     pub lost_locks_end: u64,
+    /// Log time at which the last unfinished record was trimmed, ms.
+    #[prost(int64, optional, tag = "10")]
+    pub last_trimmed_at: ::core::option::Option<i64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UnfinishedJob {

@@ -8,6 +8,19 @@ use quipu_tests::{Cluster, http_get, within};
 use super::{add_jobs, create_queue, next, until, worker};
 
 #[tokio::test(flavor = "multi_thread")]
+async fn doctor_reports_lost_jobs_although_the_queue_holds_again() {
+    let cluster = Cluster::start(1).await;
+    cluster.create("jobs").await;
+    let queue = create_queue(&cluster, "jobs", QueueConfig::default()).await;
+    add_jobs(&cluster, &queue, ["lost", "kept"]).await;
+    cluster.quipu(["log", "trim", "jobs", "--to", "1", "--force"]).succeeds().await;
+    let _kept = next(&worker(&queue, 1)).await;
+    until(&queue, "the queue holds again", |queue| queue.is_holding).await;
+
+    cluster.quipu(["doctor"]).run().await.shows("has lost 1 unfinished record");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn console_metrics_and_doctor_show_waiting_and_locked_jobs_and_dead_letters() {
     let cluster = Cluster::of(1).with_http().start().await;
     cluster.create("jobs").await;

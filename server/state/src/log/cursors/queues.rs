@@ -100,11 +100,11 @@ impl Cursors {
     }
 
     /// Moves the queues that are before the log's new `start` to it. Their holds have ended.
-    pub(crate) fn trim_queues(&mut self, start: Offset) {
+    pub(crate) fn trim_queues(&mut self, start: Offset, now: Timestamp) {
         let passed = self.queues().filter(|(_, queue)| queue.position() < start);
         let passed: Vec<String> = passed.map(|(name, _)| name.to_owned()).collect();
         for name in passed {
-            self.change_queue(&name, |queue, _| queue.on_trim(start));
+            self.change_queue(&name, |queue, _| queue.on_trim(start, now));
         }
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quipu_formats::stored::{self, queue_command::Action};
 use quipu_protocol::queues::RETRIED_ALL;
-use quipu_protocol::{ClusterLevel, CursorName, Offset, QueueName, v1};
+use quipu_protocol::{ClusterLevel, CursorName, Offset, QueueName, Timestamp, v1};
 use quipu_raft::clocks::Stamp;
 use quipu_raft::machine::MachineError;
 use quipu_raft::types::{QueueAnswer, QueueRefusal};
@@ -85,6 +85,7 @@ impl LogMachine {
     /// Describes the queues as far as the state knows them, for a clock that shows `stamp`.
     pub(in crate::log) fn describe_queues(&self, stamp: Stamp) -> Vec<v1::QueueDescription> {
         let now = self.time.at(stamp);
+        let age_ms = |time: Timestamp| now.get().saturating_sub(time.get()).max(0).unsigned_abs();
         let mut descriptions = Vec::new();
         for (cursor, queue) in self.cursors.queues() {
             let name = cursor.strip_prefix(CursorName::QUEUES).unwrap_or(cursor);
@@ -95,8 +96,8 @@ impl LogMachine {
                 name: name.to_owned(),
                 owner: self.cursors.get(cursor).map(|cursor| cursor.owner.clone()).unwrap_or_default(),
                 is_holding: self.cursors.hold_of(cursor).is_some(),
-                dead_letter_age_ms: unretried_at
-                    .map(|died_at| now.get().saturating_sub(died_at.get()).max(0).unsigned_abs()),
+                dead_letter_age_ms: unretried_at.map(age_ms),
+                trimmed_age_ms: queue.last_trimmed_at.map(age_ms),
                 ..queue.describe(self.cursors.supply(queue, self.stable_end()))
             });
         }

@@ -48,7 +48,7 @@ impl LogMachine {
             let state = if *offset < oversized_before { HoldState::TooManyBytes } else { HoldState::Trimmed };
             self.cursors.end_hold(cursor, state);
         }
-        self.cursors.trim_queues(self.start);
+        self.cursors.trim_queues(self.start, self.time.now());
         LogReply::Trim(Trimmed { range: self.range(), ended: holds })
     }
 

@@ -54,6 +54,8 @@ pub struct Queue {
     totals: v1::QueueTotals,
     /// Log time at which the last job has become a dead letter that is kept.
     pub(super) last_dead_letter_at: Option<Timestamp>,
+    /// Log time at which the last unfinished record was trimmed.
+    pub(super) last_trimmed_at: Option<Timestamp>,
 }
 
 /// The bounds that its log sets for the new jobs of a queue.
@@ -78,6 +80,7 @@ impl Queue {
             jobs: Jobs::default(),
             totals: v1::QueueTotals::default(),
             last_dead_letter_at: None,
+            last_trimmed_at: None,
         }
     }
 
@@ -166,8 +169,9 @@ impl Queue {
         self.jobs = Jobs::default();
     }
 
-    /// Gives up the unfinished records before the log's new `start`, and counts them.
-    pub(super) fn on_trim(&mut self, start: Offset) {
+    /// Gives up the unfinished records before the log's new `start`, and counts them. There must be some.
+    pub(super) fn on_trim(&mut self, start: Offset, now: Timestamp) {
+        self.last_trimmed_at = Some(now);
         let trimmed: Vec<Offset> = self.jobs.within(Offset::ZERO..start).map(|(offset, _)| offset).collect();
         let undelivered = start.get().saturating_sub(self.next.get());
         self.totals.trimmed = self.totals.trimmed.saturating_add(trimmed.len() as u64 + undelivered);

@@ -25,13 +25,14 @@ impl Queue {
             unfinished: self.jobs.all().map(|(offset, job)| encode(offset, job)).collect(),
             totals: Some(self.totals),
             last_dead_letter_at: self.last_dead_letter_at.map(Timestamp::get),
+            last_trimmed_at: self.last_trimmed_at.map(Timestamp::get),
         }
     }
 
     /// Returns the queue as a backup keeps it. Its workers and its log's time will be gone then, so locks and delays are
     /// left out. So are the reasons of dead letters, which could make the state too large for a restore.
     pub(in crate::log) fn export(&self) -> stored::Queue {
-        let mut queue = stored::Queue { last_dead_letter_at: None, ..self.snapshot() };
+        let mut queue = stored::Queue { last_dead_letter_at: None, last_trimmed_at: None, ..self.snapshot() };
         for job in &mut queue.unfinished {
             match &mut job.stage {
                 Some(unfinished_job::Stage::Dead(letter)) => letter.reason.clear(),
@@ -81,9 +82,21 @@ impl Queue {
             return Err(refuse("it has dead letters, and no log for them"));
         }
         let last_dead_letter_at = queue.last_dead_letter_at.map(Timestamp::new);
+        let last_trimmed_at = queue.last_trimmed_at.map(Timestamp::new);
         let lost_locks_end = Offset::new(queue.lost_locks_end);
         let stored::Queue { number, id, dead_letter_user, .. } = queue;
-        Ok(Self { number, config, id, dead_letter_user, next, lost_locks_end, jobs, totals, last_dead_letter_at })
+        Ok(Self {
+            number,
+            config,
+            id,
+            dead_letter_user,
+            next,
+            lost_locks_end,
+            jobs,
+            totals,
+            last_dead_letter_at,
+            last_trimmed_at,
+        })
     }
 }
 
