@@ -2,6 +2,7 @@
 
 mod dead_letters;
 mod program;
+mod relay;
 mod show;
 mod target;
 mod work;

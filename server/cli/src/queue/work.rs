@@ -4,11 +4,12 @@
 
 use std::cell::Cell;
 use std::ffi::OsString;
+use std::process::ExitStatus;
 use std::time::Duration;
 
 use clap::Args;
 use futures_util::FutureExt as _;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use quipu_admin::failure::{Failure, with_causes};
 use quipu_output::counted;
 use quipu_sdk::environment::Clock;
@@ -16,7 +17,8 @@ use quipu_sdk::units::{duration_text, parse_duration};
 use quipu_sdk::{Client, Confirmation, Environment, Job, Offset, Queue, QueueError, Worker, WorkerConfig};
 use tokio_util::sync::CancellationToken;
 
-use super::program::{Exit, Program};
+use super::program::{Output, Program, summary_of};
+use super::relay::Relays;
 use super::target::Target;
 use crate::report;
 use crate::signals::Signals;
@@ -30,6 +32,10 @@ const RENEWALS_PER_LOCK: u32 = 4;
 
 /// Interval at which an idle worker checks if the queue is empty, for `--until-empty`.
 const EMPTY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Longest wait for output that may never come: the last words of a failed program while nobody reads the worker's standard
+/// error, and at the worker's end, the output of processes that programs have left behind.
+const OUTPUT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Run a program for each job of a queue.
 ///
@@ -76,6 +82,7 @@ struct Run<'a> {
     queue: Queue,
     worker: Worker,
     clock: &'a dyn Clock,
+    relays: Relays,
     /// Cancelled once no further job is to begin.
     stop: CancellationToken,
     /// Cancelled once the running programs are to be killed.
@@ -88,7 +95,7 @@ struct Run<'a> {
 
 /// The end of one attempt.
 enum End {
-    Exited(Exit),
+    Exited(ExitStatus),
     TimedOut(Duration),
     /// The lock has ended, so that another worker may be running the job.
     LockLost(QueueError),
@@ -104,6 +111,7 @@ pub(super) async fn run(arguments: &WorkArguments, client: &Client, environment:
         worker: queue.worker(WorkerConfig::default().prefetch(arguments.jobs))?,
         queue,
         clock: &*environment.clock,
+        relays: Relays::default(),
         stop: CancellationToken::new(),
         abort: CancellationToken::new(),
         busy: Cell::new(0),
@@ -117,12 +125,13 @@ pub(super) async fn run(arguments: &WorkArguments, client: &Client, environment:
         never = run.follow(&mut signals) => match never {},
         never = run.stop_when_empty(), if arguments.until_empty => match never {},
     };
-    let Run { worker, accepted, failed, abort, .. } = run;
+    let Run { worker, relays, accepted, failed, abort, .. } = run;
     let closed = tokio::select! {
         biased;
         closed = worker.close() => closed,
         _ = signals.next() => Ok(()),
     };
+    let _ = environment.clock.timeout(OUTPUT_TIMEOUT, relays.closed()).await;
     outcomes.into_iter().collect::<Result<(), Failure>>()?;
     if let Err(error) = closed {
         report(&format!("jobs that were not begun stay locked for a while: {}", with_causes(&error)));
@@ -166,30 +175,58 @@ impl Run<'_> {
     /// which is no fault of the job.
     async fn work_on(&self, job: Job) -> Result<(), Failure> {
         let offset = job.offset;
-        let mut end = match self.attempt(&job).await {
-            Ok(end) => end,
+        let (end, mut output) = match self.attempt(&job).await {
+            Ok(attempt) => attempt,
             Err(error) => {
                 self.confirm(offset, job.give_back()).await;
                 return Err(Failure::system(format!("run {}", self.arguments.command[0].display()), &error));
             }
         };
-        let output_error = if let End::Exited(exit) = &mut end { exit.output_error.take() } else { None };
-        if output_error.is_some() {
-            self.stop_slots();
+        // The answer comes first, because the reader of the output may never return.
+        self.answer(job, end, &mut output).await;
+        let flushed = join(output.stdout.flush(), output.stderr.flush());
+        match self.abort.run_until_cancelled(flushed).await.and_then(|(stdout, _)| stdout.error) {
+            Some(error) => {
+                Err(Failure::system(format!("write the output of job {offset}"), &std::io::Error::from(error)))
+            }
+            None => Ok(()),
         }
+    }
+
+    /// Runs the program until it ends, or has to be killed.
+    async fn attempt(&self, job: &Job) -> std::io::Result<(End, Output)> {
+        let (mut program, output) = Program::start(&self.arguments.command, &self.queue, job, &self.relays)?;
+        let limit = self.arguments.job_timeout;
+        let end = tokio::select! {
+            biased;
+            status = program.wait() => End::Exited(status?),
+            () = self.abort.cancelled() => End::Aborted,
+            error = self.keep_locked(job) => End::LockLost(error),
+            () = self.clock.sleep(limit.unwrap_or_default()), if limit.is_some() => End::TimedOut(limit.unwrap_or_default()),
+        };
+        Ok((end, output))
+    }
+
+    /// Tells the queue of the `end` of an attempt.
+    async fn answer(&self, job: Job, end: End, output: &mut Output) {
+        let offset = job.offset;
         match end {
-            End::Exited(exit) if exit.status.success() => {
+            End::Exited(status) if status.success() => {
                 if self.confirm(offset, job.accept()).await {
                     self.accepted.update(|accepted| accepted + 1);
                 }
             }
-            End::Exited(exit) if exit.status.code() == Some(REJECT_CODE) => {
+            End::Exited(status) => {
+                let summary = summary_of(status);
+                let reason = self.with_last_words(&summary, &job, output).await;
+                if status.code() != Some(REJECT_CODE) {
+                    return self.release(job, &summary, &reason).await;
+                }
                 self.failed.update(|failed| failed + 1);
-                if self.confirm(offset, job.reject(&exit.reason())).await {
-                    tell(&format!("job {offset} is a dead letter: {}", exit.summary())).await;
+                if self.confirm(offset, job.reject(&reason)).await {
+                    tell(&format!("job {offset} is a dead letter: {summary}")).await;
                 }
             }
-            End::Exited(exit) => self.release(job, &exit.summary(), &exit.reason()).await,
             End::TimedOut(limit) => {
                 let reason = format!("killed after {}", duration_text(limit));
                 self.release(job, &reason, &reason).await;
@@ -197,22 +234,15 @@ impl Run<'_> {
             End::LockLost(error) => tell(&format!("killed the program of job {offset}: {}", with_causes(&error))).await,
             End::Aborted => drop(job.give_back()),
         }
-        output_error.map_or(Ok(()), |error| Err(Failure::system(format!("write the output of job {offset}"), &error)))
     }
 
-    /// Runs the program until it ends, or has to be killed.
-    async fn attempt(&self, job: &Job) -> std::io::Result<End> {
-        let mut program = Program::start(&self.arguments.command, &self.queue, job)?;
-        let limit = self.arguments.job_timeout;
-        let end = tokio::select! {
-            biased;
-            () = self.abort.cancelled() => End::Aborted,
-            error = self.keep_locked(job) => End::LockLost(error),
-            () = self.clock.sleep(limit.unwrap_or_default()), if limit.is_some() => End::TimedOut(limit.unwrap_or_default()),
-            exit = program.wait() => End::Exited(exit?),
-        };
-        let is_cut_short = matches!(end, End::Aborted | End::TimedOut(_));
-        Ok(if is_cut_short { program.exit()?.map_or(end, End::Exited) } else { end })
+    /// Adds the last line that the program of `job` has written to standard error to the `summary` of its end.
+    async fn with_last_words(&self, summary: &str, job: &Job, output: &mut Output) -> String {
+        // The lock is not renewed during this wait.
+        let limit = OUTPUT_TIMEOUT.min(job.lock_time() / RENEWALS_PER_LOCK);
+        let errors = self.clock.timeout(limit, output.stderr.flush()).await;
+        let last_line = errors.unwrap_or_default().last_line();
+        if last_line.is_empty() { summary.to_owned() } else { format!("{summary}: {last_line}") }
     }
 
     /// Renews the lock of `job` until that is refused. While the cluster is unavailable, the lock's time stands still.

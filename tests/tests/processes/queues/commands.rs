@@ -178,3 +178,30 @@ async fn refused_creation_names_the_next_step_and_leaves_no_log() {
     cluster.quipu(["queue", "create", &long_name]).run().await.exits_with(2).mentions("--dead-letter-log");
     cluster.quipu(["read", &long_name]).is_refused().await.mentions("there is no log");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn finished_job_is_accepted_although_nobody_reads_the_output() {
+    let cluster = Cluster::start(1).await;
+    cluster.create("jobs").await;
+    let queue = create_queue(&cluster, "jobs", QueueConfig::default()).await;
+    add_jobs(&cluster, &queue, ["job"]).await;
+    // That is more than one pipe holds, and less than two do.
+    let _worker = cluster.quipu(["queue", "work", "jobs", "--", "head", "-c", "100000", "/dev/zero"]).spawn();
+    until(&queue, "the job is accepted", |queue| queue.totals.accepted == 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn output_of_a_process_that_outlives_its_program_is_passed_on() {
+    let cluster = Cluster::start(1).await;
+    cluster.quipu(["queue", "create", "jobs"]).succeeds().await;
+    cluster.quipu(["append", "jobs"]).input("leave\nwake\n").succeeds().await;
+    // The first job leaves a process behind, which prints what the second one sends to it.
+    let program = r#"case $(cat) in
+      leave) mkfifo "$0/fifo"; cat "$0/fifo" & ;;
+      wake) echo late >"$0/fifo" ;;
+    esac"#;
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = directory.path().to_str().expect("a text");
+    let work = cluster.quipu(["queue", "work", "jobs", "--until-empty", "--", "sh", "-c", program, path]);
+    work.succeeds().await.prints("late\n");
+}
