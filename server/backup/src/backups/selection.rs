@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_protocol::v1;
-use quipu_sdk::{ConsumerGroupId, CursorName, LogPattern, Offset, PartitionOffset, TopicName};
+use quipu_sdk::{ConsumerGroupId, CursorName, LogPattern, Offset, PartitionOffset, QueueName, TopicName};
 
 use super::Backups;
 use super::deletions::{Earlier, EarlierEnd};
@@ -126,6 +126,9 @@ impl Backups {
             selection.notes.insert(format!("left out {reason}"));
         }
         selection.note_gaps();
+        if saved_pattern.is_some() || options.pattern.is_some() || !options.prefix.is_empty() {
+            selection.note_share_groups(&options.prefix);
+        }
         Ok(selection)
     }
 
@@ -196,6 +199,18 @@ impl Selection {
         }
         for log in self.manifest.logs_without_groups() {
             self.notes.insert(format!("{log} lacks the offsets of groups that the backup's user could not see"));
+        }
+    }
+
+    /// Adds a note for each share group that has a queue in the logs, in a restore that does not bring its settings.
+    fn note_share_groups(&mut self, prefix: &str) {
+        for cursor in self.manifest.logs.iter().flat_map(|log| &log.state.cursors) {
+            let queue = cursor.name.strip_prefix(CursorName::QUEUES);
+            let Some(group) = queue.and_then(|queue| queue.strip_prefix(QueueName::SHARE_GROUPS)) else { continue };
+            self.notes.insert(format!(
+                "share group {prefix}{group} gets only some of its settings, and may skip or repeat records without the others. \
+                 Check them with kafka-configs.sh before its consumers start"
+            ));
         }
     }
 

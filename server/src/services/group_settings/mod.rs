@@ -217,7 +217,7 @@ pub(super) async fn change_group_settings(permit: &Permit, change: &GroupSetting
     Box::pin(permit.node().change_group_settings(command)).await.map_err(error_mapping::of_create_log)
 }
 
-/// Gives `group` the settings of its restored queue, unless it has some.
+/// Gives `group` the settings of its restored queue, apart from those that somebody has chosen for it.
 ///
 /// Only the restore of a whole cluster brings the settings of groups along. After any other, the group's first fetch would
 /// take the hold and the dead-letter topic from the queue. The group may also read other topics here, so it gets no setting
@@ -227,10 +227,9 @@ pub(super) async fn adopt_settings_of_queue(
     group: &ConsumerGroupId,
     queue: &v1::QueueConfig,
 ) -> Result<(), v1::Error> {
-    if GroupSettings::of(permit.node(), group).0.is_some() {
-        return Ok(());
-    }
+    let present = GroupSettings::of(permit.node(), group);
     let dead_letter_topic = queue.dead_letter_log().split('/').next().unwrap_or_default();
+    let adopts_topic = !dead_letter_topic.is_empty() && present.chosen(table::DEAD_LETTER_TOPIC).is_none();
     let defaults = GroupSettings(None).for_new_queue();
     let implied = [
         (table::LOCK_DURATION, queue.lock_ms().max(defaults.lock_ms()).to_string()),
@@ -239,10 +238,11 @@ pub(super) async fn adopt_settings_of_queue(
         (table::HOLD, queue.hold().to_string()),
         (table::DEAD_LETTER_TOPIC, dead_letter_topic.to_owned()),
         // The queue does not know this one. Copies are the choice that loses nothing.
-        (table::COPY_RECORDS, (!dead_letter_topic.is_empty()).to_string()),
+        (table::COPY_RECORDS, adopts_topic.to_string()),
     ];
-    let chosen = implied.into_iter().filter(|(setting, value)| value != setting.default);
-    let values: BTreeMap<_, _> = chosen.map(|(setting, value)| (setting.name.to_owned(), Some(value))).collect();
+    let missing =
+        implied.into_iter().filter(|(setting, value)| value != setting.default && present.chosen(*setting).is_none());
+    let values: BTreeMap<_, _> = missing.map(|(setting, value)| (setting.name.to_owned(), Some(value))).collect();
     if values.is_empty() {
         return Ok(());
     }
