@@ -125,6 +125,9 @@ impl QueueName {
     }
 
     /// Returns the name of the cursor that says up to where the queue's dead letters were sent back.
+    ///
+    /// If a retry has left no stored letter behind, the cursor's metadata is the number of the queue's letters so far, in
+    /// decimal digits.
     pub fn retry_cursor(&self) -> CursorName {
         CursorName(format!("{}{self}", CursorName::RETRIED))
     }

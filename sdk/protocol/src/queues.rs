@@ -25,9 +25,6 @@ pub const MAX_DELAY_MS: u64 = 7 * 24 * 60 * 60 * 1_000;
 /// Maximum size of the reason that a worker gives for a failure, in bytes.
 pub const MAX_REASON_BYTES: usize = 200;
 
-/// Metadata of a queue's [retry cursor](crate::QueueName::retry_cursor) if its last commit has left no dead letter behind.
-pub const RETRIED_ALL: &str = "all";
-
 /// Names of the headers that queues add to records. Numbers are written in decimal digits.
 pub mod headers {
     /// Prefix of all headers that describe a dead letter.
@@ -50,8 +47,8 @@ pub mod headers {
     pub const REASON: &str = "quipu.dead-letter.reason";
     /// Prefix of the further headers that the dead letters of a share group have (KIP-1191).
     pub const KAFKA_DEAD_LETTER: &str = "__dlq.errors.";
-    /// Id of the only queue that delivers a record. A dead letter that is sent back has it. It means nothing in a log without
-    /// that queue, to which a program may have copied it.
+    /// Id of the only queue that delivers a record. A dead letter that is sent back has it. It means nothing in another log,
+    /// to which a program may have copied it.
     pub const ONLY_QUEUE: &str = "quipu.only-queue";
 
     /// Returns true if the header `key` tells of the past of a job, and is no part of its content.

@@ -79,12 +79,13 @@ pub enum DeadLetterError {
     /// of this log's letters are new: see [`RetryOptions::from`](crate::RetryOptions#structfield.from).
     #[error(
         "it is unknown which of these dead letters were sent back, because a log was restored or changed. Look at `quipu \
-         queue dead-letters`, and name the first one that is still to do. For an exact copy of the former dead-letter log, \
-         that is `--from {position}`"
+         queue dead-letters`, and name the first one that is still to do with --from{}",
+        position.map(|position| format!(". In an exact copy of the last retry's dead-letter log, that is `--from {position}`")).unwrap_or_default()
     )]
     OtherDeadLetterLog {
-        /// The offset in the other log before which the letters were sent back.
-        position: Offset,
+        /// The offset in the other log before which the letters were sent back; `None` if a restore has gone back to
+        /// before the last retry.
+        position: Option<Offset>,
     },
     /// The first letter that the call names is after the end of the dead-letter log.
     #[error("there is no dead letter {letter}, since their log ends at {end}: see `quipu queue dead-letters`")]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quipu_protocol::queues::headers;
-use quipu_protocol::{LogId, Offset};
+use quipu_protocol::{LogId, LogName, Offset};
 
 use super::address::QueueAddress;
 use crate::cluster::Target;
@@ -36,6 +36,8 @@ pub struct DeadLetter {
 #[debug("DeadLetters {{ queue_id: {queue_id}, .. }}")]
 pub struct DeadLetters {
     pub(super) queue_id: u64,
+    /// The queue's log.
+    source: LogName,
     reader: Reader,
     pub(super) progress: RetryProgress,
 }
@@ -48,6 +50,8 @@ pub(super) struct RetryProgress {
     pub(super) cursor: Cursor,
     /// Its state when the reading has begun.
     pub(super) retried: Option<CursorDescription>,
+    /// Number of the queue's dead letters that were stored or discarded by then.
+    pub(super) stored: u64,
 }
 
 impl DeadLetters {
@@ -75,7 +79,9 @@ impl DeadLetters {
         };
         let config = ReaderConfig::default().from(from).follow(false);
         let reader = Reader::new(Arc::clone(cluster), LogRef::new(name, log), config);
-        Ok(Self { queue_id: description.id, reader, progress: RetryProgress { log, cursor, retried } })
+        let stored = description.totals.dead_letters.saturating_sub(description.unstored_dead_letters);
+        let progress = RetryProgress { log, cursor, retried, stored };
+        Ok(Self { queue_id: description.id, source: queue.log.clone(), reader, progress })
     }
 
     /// Returns the next dead letter; `None` after the last one that was stored before the first call.
@@ -96,6 +102,10 @@ impl DeadLetters {
             str::from_utf8(header.value.as_deref()?).ok()
         };
         if header(headers::QUEUE_ID)?.parse() != Ok(self.queue_id) {
+            return None;
+        }
+        // A copy that was restored with a prefix has the id of its original, and the letters from before the backup.
+        if !self.source.as_str().ends_with(header(headers::LOG)?) {
             return None;
         }
         Some(DeadLetter {

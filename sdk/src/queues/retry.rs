@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use quipu_protocol::batch::{HEADER_BYTES, Header, Record};
-use quipu_protocol::queues::{RETRIED_ALL, headers};
+use quipu_protocol::queues::headers;
 use quipu_protocol::v1::cluster_client::ClusterClient;
 use quipu_protocol::{LogId, Offset, v1};
 
@@ -98,7 +98,8 @@ pub(super) async fn send_back(
         destination.end = Some(offset.next());
         next = letters.next().await?;
     }
-    destination.flush(if next.is_none() { RETRIED_ALL } else { "" }).await?;
+    let all_letters = next.is_none().then_some(letters.progress.stored);
+    destination.flush(all_letters).await?;
     Ok(result)
 }
 
@@ -118,7 +119,7 @@ impl Destination {
         let found_generation = progress.retried.as_ref().map_or(0, |retried| retried.generation);
         if progress.retried.as_ref().is_some_and(|retried| retried.of != Some(progress.log)) {
             let Some(from) = options.from else {
-                return Err(DeadLetterError::OtherDeadLetterLog { position: position.unwrap_or(Offset::ZERO) });
+                return Err(DeadLetterError::OtherDeadLetterLog { position });
             };
             cursor.commit_as(cursor.at(from).of(progress.log).under(found_generation.saturating_add(1))).await?;
             position = Some(from);
@@ -144,14 +145,18 @@ impl Destination {
     async fn make_room_for(&mut self, job: &Record) -> Result<usize, DeadLetterError> {
         let job_bytes = self.producer.buffer_bytes_with(0, job).map_err(AppendError::from)?;
         if self.batch_bytes + job_bytes > self.max_batch_bytes.min(MAX_BATCH_BYTES) {
-            self.flush("").await?;
+            self.flush(None).await?;
         }
         Ok(self.batch_bytes + job_bytes)
     }
 
-    /// Appends the batch, and with it moves the cursor to `end`. The cursor gets this `metadata`.
-    async fn flush(&mut self, metadata: &'static str) -> Result<(), DeadLetterError> {
-        let Some(end) = self.end.filter(|end| Some(*end) != self.position) else { return Ok(()) };
+    /// Appends the batch, and with it moves the cursor to `end`. If no letter is left, `all_letters` is the number of those
+    /// that the queue has stored so far.
+    async fn flush(&mut self, all_letters: Option<u64>) -> Result<(), DeadLetterError> {
+        let Some(end) = self.end.filter(|end| Some(*end) != self.position || all_letters.is_some()) else {
+            return Ok(());
+        };
+        let metadata = all_letters.map(|count| count.to_string()).unwrap_or_default();
         let commit: CursorCommit = self.cursor.at(end).of(self.dead_letter_log).expecting(self.position);
         let commit = commit.under(self.generation).with_metadata(metadata);
         if self.batch.is_empty() {

@@ -308,3 +308,45 @@ async fn workers_free_full_disks_although_the_first_job_is_a_dead_letter() {
     .await;
     assert_eq!(cluster.describe("jobs.dead").await.range.end().get(), 1);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn queue_without_a_hold_takes_answers_on_a_full_disk() {
+    let Some(shape) = on_disks([SMALL; 3]) else { return };
+    let cluster = shape.start().await;
+    cluster.quipu(["queue", "create", "jobs", "--hold", "off", "--lock", "1h"]).succeeds().await;
+    cluster.quipu(["append", "jobs"]).input("running\n").succeeds().await;
+    let queue = cluster.client().queue(&"jobs".parse().expect("a name"), &QueueName::default());
+    let worker = queue.worker(WorkerConfig::default()).expect("a worker");
+    let job = within(worker.next()).await.expect("a job");
+
+    fills(&cluster, "jobs").await;
+    within(job.renew()).await.expect("is confirmed");
+    within(job.accept()).await.expect("is confirmed");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_pauses_the_trims_of_a_queue_although_one_disk_of_three_is_full() {
+    let Some(shape) = on_disks([LARGE, LARGE, SMALL]) else { return };
+    let cluster = shape.start().await;
+    let (saved, other) = (log_led_by(&cluster, 1, "saved").await, log_led_by(&cluster, 1, "other").await);
+    let orders = log_led_by(&cluster, 1, "orders").await;
+    appends(&cluster, &orders, 0..21).await;
+    is_full(&cluster, 3, true).await;
+    for log in [&saved, &other] {
+        cluster.quipu(["queue", "create", log, "--trim", "on", "--discard-dead-letters"]).succeeds().await;
+    }
+    let store = tempfile::tempdir().expect("a directory");
+    cluster.quipu(["backup", "create", &saved, "--store", store.path().to_str().expect("a text")]).succeeds().await;
+
+    for log in [&saved, &other] {
+        cluster.quipu(["append", log]).input("job\n").succeeds().await;
+        cluster.quipu(["queue", "work", log, "--until-empty", "--", "true"]).succeeds().await;
+    }
+    let start_of = async |log| cluster.describe(log).await.range.start().get();
+    eventually(
+        "the other log is trimmed",
+        async || if start_of(&other).await == 1 { Ok(()) } else { Err("it is not".into()) },
+    )
+    .await;
+    assert_eq!(start_of(&saved).await, 0);
+}

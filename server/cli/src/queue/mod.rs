@@ -250,9 +250,12 @@ async fn alter(arguments: &AlterArguments, client: &Client) -> Result<(), Failur
     let new_log = change.dead_letter_log.clone();
     // A user may alter its own queue without the permission to describe it.
     let before = if new_log.is_some() { queue.describe().await.ok() } else { None };
+    let former_log = match &before {
+        Some(description) => log_of_unsent_letters(&queue, description).await,
+        None => None,
+    };
     let outcome = if queue.alter(change).await? { "has these settings now" } else { "had these settings already" };
     writeln!(std::io::stdout(), "{} {outcome}", title(&queue))?;
-    let former_log = before.as_ref().and_then(log_of_unsent_letters);
     if let Some(former) = former_log.filter(|former| Some(*former) != new_log.flatten().as_ref()) {
         crate::report(&format!("{former} has dead letters that can be sent back only while it is the dead-letter log"));
     }
@@ -325,7 +328,7 @@ async fn warning_of_deletion(queue: &Queue, client: &Client) -> Result<Option<St
         let jobs = counted(description.unfinished(), "unfinished job", "unfinished jobs");
         return Ok(Some(format!("{} has {jobs}", title(queue))));
     }
-    if let Some(log) = log_of_unsent_letters(&description) {
+    if let Some(log) = log_of_unsent_letters(queue, &description).await {
         return Ok(Some(format!("{} has dead letters in {log}. No other queue can send them back", title(queue))));
     }
     let start = client.offsets(queue.log(), Consistency::Linearizable).await?.start();
@@ -336,8 +339,11 @@ async fn warning_of_deletion(queue: &Queue, client: &Client) -> Result<Option<St
 }
 
 /// Returns the dead-letter log of `queue`, if that may have letters that were not sent back.
-fn log_of_unsent_letters(queue: &QueueDescription) -> Option<&LogName> {
-    queue.dead_letter_log.as_ref().filter(|_| queue.dead_letter_age.is_some())
+async fn log_of_unsent_letters<'a>(queue: &Queue, description: &'a QueueDescription) -> Option<&'a LogName> {
+    let first = async { queue.dead_letters().await?.next().await };
+    // The user may lack the permission to read them.
+    let may_have_letters = first.await.map_or(description.dead_letter_age.is_some(), |letter| letter.is_some());
+    description.dead_letter_log.as_ref().filter(|_| may_have_letters)
 }
 
 fn parse_start(text: &str) -> Result<QueueStart, &'static str> {

@@ -18,7 +18,7 @@ const UNKNOWN_LOG: u64 = 1 << 52;
 /// 1. The counts of dead letters are left out. They are named after ids of the former cluster. If a new log got such an
 ///    id, its first dead letters would pass for stored ones.
 /// 2. Dead-letter logs and share groups get the prefix, so that the copy of a queue shares nothing with its original.
-/// 3. A share group without settings gets those of its queue.
+/// 3. A share group gets those settings of its queue that it lacks.
 pub(in crate::services) async fn prepare_restore(
     permit: &Permit,
     saved: &mut stored::LogState,
@@ -48,7 +48,8 @@ pub(in crate::services) async fn prepare_restore(
 /// offered again.
 ///
 /// Such a cursor is moved into an unknown log if it is omitted, or if its dead-letter log is not among the `restored` ones.
-/// The next retry then asks where to begin. With its former id, the cursor could pass for a position in a new log.
+/// The next retry then asks where to begin. With its former id, the cursor could pass for a position in a new log. An omitted
+/// one also loses its position: the restore may have cut off the jobs of the letters before it.
 pub(in crate::services) fn omit_cursors(saved: &mut stored::LogState, omitted: &[String], restored: &BTreeSet<u64>) {
     let omitted: BTreeSet<&String> = omitted.iter().collect();
     let queues: BTreeSet<QueueName> = saved
@@ -63,6 +64,10 @@ pub(in crate::services) fn omit_cursors(saved: &mut stored::LogState, omitted: &
             queue_after(CursorName::RETRIED, &cursor.name).is_some_and(|queue| queues.contains(&queue));
         if counts_retries && (is_omitted || !restored.contains(&cursor.of)) {
             cursor.of = UNKNOWN_LOG;
+        }
+        if is_omitted {
+            cursor.position = None;
+            cursor.metadata.clear();
         }
         counts_retries || !is_omitted
     });

@@ -6,6 +6,7 @@ use quipu_sdk::{QueueConfig, QueueName};
 use quipu_tests::{Cluster, eventually, within};
 
 use super::{add_jobs, create_queue, dead_letters, next, until, value, worker};
+use crate::kafka;
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -43,6 +44,10 @@ async fn copy_of_a_queue_goes_on_with_the_unfinished_jobs_and_has_its_own_dead_l
     cluster.quipu(["read", "drill.jobs.dead"]).succeeds().await.prints("rejected\nlocked\n");
     cluster.quipu(["read", "jobs.dead"]).succeeds().await.prints("rejected\n");
     cluster.quipu(["queue", "retry", "drill.jobs"]).succeeds().await.shows("sent 2 dead letters");
+
+    // Even from a common log, the original never gets a letter of its copy.
+    cluster.quipu(["queue", "alter", "jobs", "--dead-letter-log", "drill.jobs.dead"]).succeeds().await;
+    cluster.quipu(["queue", "retry", "jobs"]).succeeds().await.shows("sent 1 dead letter");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -72,6 +77,8 @@ async fn restored_dead_letters_are_not_sent_back_a_second_time() {
     cluster.quipu(["queue", "retry", "jobs"]).is_refused().await.mentions("--from 1");
     cluster.quipu(["queue", "retry", "jobs", "--from", "1"]).succeeds().await.shows("sent 0 dead letters");
     cluster.quipu(["queue", "retry", "jobs"]).succeeds().await.shows("sent 0 dead letters");
+    let queue = cluster.quipu(["queue", "describe", "jobs", "--json"]).succeeds().await.json();
+    assert!(queue["dead_letter_age_ms"].is_null(), "{queue}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -114,4 +121,39 @@ async fn queue_that_is_restored_without_its_dead_letter_log_asks_which_letters_w
         cluster.quipu(["restore", "--store", path(&store), log]).succeeds().await;
     }
     cluster.quipu(["queue", "retry", "jobs"]).is_refused().await.mentions("--from 1");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_to_before_a_retry_advises_no_letter_to_begin_with() {
+    let former = Cluster::start(1).await;
+    drop(back_up_a_queue(&former).await);
+    former.quipu(["queue", "retry", "jobs"]).succeeds().await.shows("sent 1 dead letter");
+    let store = tempfile::tempdir().expect("a directory");
+    former.quipu(["backup", "create", "--store", path(&store)]).succeeds().await;
+
+    let cluster = Cluster::start(1).await;
+    cluster.quipu(["restore", "--store", path(&store), "jobs.dead"]).succeeds().await;
+    cluster
+        .quipu(["restore", "--store", path(&store), "jobs", "--until-offset", "3", "--omit-unknown"])
+        .succeeds()
+        .await;
+    let refused = cluster.quipu(["queue", "retry", "jobs"]).is_refused().await.mentions("with --from");
+    assert!(!refused.stderr().contains("--from 1"), "{refused}");
+    cluster.quipu(["queue", "retry", "jobs", "--from", "0"]).succeeds().await.shows("sent 1 dead letter");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_of_one_log_names_its_share_groups_and_gives_them_the_settings_that_they_lack() {
+    let former = Cluster::start(1).await;
+    former.quipu(["queue", "create", "jobs", "--name", "share/web", "--discard-dead-letters"]).succeeds().await;
+    let store = tempfile::tempdir().expect("a directory");
+    former.quipu(["backup", "create", "--store", path(&store)]).succeeds().await;
+
+    let cluster = Cluster::of(1).prepare();
+    cluster.node(1).add_flags(&["--kafka", &kafka::address(&cluster)]);
+    cluster.start_all().await;
+    kafka::set_on_group(&cluster, "web", "share.partition.max.record.locks", "7").await;
+    cluster.quipu(["restore", "--store", path(&store), "jobs"]).succeeds().await.mentions("share group web");
+    assert_eq!(kafka::setting_of_group(&cluster, "web", "quipu.share.hold.enable").await, "true");
+    assert_eq!(kafka::setting_of_group(&cluster, "web", "share.partition.max.record.locks").await, "7");
 }

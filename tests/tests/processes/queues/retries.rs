@@ -3,7 +3,7 @@
 use quipu_sdk::{LogConfig, ProducerConfig, Queue, QueueConfig};
 use quipu_tests::{Cluster, within};
 
-use super::{add_jobs, create_queue, dead_letters, next, value, worker};
+use super::{add_jobs, create_queue, dead_letters, next, until, value, worker};
 
 /// Makes a dead letter of each of the `values`.
 async fn reject_all(cluster: &Cluster, queue: &Queue, values: &[&str]) {
@@ -72,7 +72,10 @@ async fn retried_job_is_skipped_by_the_other_queues_of_its_log_and_by_no_queue_o
     reject_all(&cluster, &queue, &["again"]).await;
     cluster.quipu(["queue", "create", "jobs", "--name", "audit", "--from", "end"]).succeeds().await;
     cluster.quipu(["queue", "retry", "jobs"]).succeeds().await;
+    let retried = next(&worker(&queue, 1)).await;
     add_jobs(&cluster, &queue, ["later"]).await;
+    cluster.quipu(["queue", "delete", "jobs", "--yes"]).succeeds().await;
+    cluster.quipu(["cursor", "get", "jobs", "retried/default"]).is_refused().await;
     let audit = cluster.client().queue(&log, &"audit".parse().expect("a name"));
     assert_eq!(value(&next(&worker(&audit, 1)).await), "later");
 
@@ -80,7 +83,7 @@ async fn retried_job_is_skipped_by_the_other_queues_of_its_log_and_by_no_queue_o
     let next_log = cluster.create("next").await;
     let producer = cluster.client().producer(&next_log, ProducerConfig::default()).expect("a producer");
     let mut record = producer.record("again");
-    record.headers.clone_from(&next(&worker(&queue, 1)).await.headers);
+    record.headers.clone_from(&retried.headers);
     assert_eq!(record.headers.len(), 1);
     within(producer.append(vec![record])).await.expect("is appended");
     cluster.quipu(["queue", "create", "next", "--name", "stage"]).succeeds().await;
@@ -100,4 +103,22 @@ async fn dead_letters_are_neither_compacted_nor_left_behind_without_a_word() {
     let alter = |log| cluster.quipu(["queue", "alter", "jobs", "--dead-letter-log", log]);
     alter("table").run().await.mentions("compacts its keys");
     alter("other").succeeds().await.mentions("jobs.dead has dead letters");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn letter_that_is_stored_after_a_retry_still_counts_as_not_sent_back() {
+    let cluster = Cluster::start(1).await;
+    cluster.create("jobs").await;
+    cluster.quipu(["log", "create", "jobs.dead", "--max-batch-bytes", "1024", "--codecs", "none"]).succeeds().await;
+    let queue = create_queue(&cluster, "jobs", QueueConfig::default()).await;
+    reject_all(&cluster, &queue, &["small"]).await;
+    add_jobs(&cluster, &queue, ["x".repeat(2_000)]).await;
+    within(next(&worker(&queue, 1)).await.reject("")).await.expect("is confirmed");
+    cluster.quipu(["queue", "retry", "jobs"]).succeeds().await.shows("sent 1 dead letter");
+
+    cluster.quipu(["log", "alter", "jobs.dead", "--max-batch-bytes", "4096"]).succeeds().await;
+    let stored = until(&queue, "the large letter is stored", |queue| queue.unstored_dead_letters == 0).await;
+    assert!(stored.dead_letter_age.is_some());
+    cluster.quipu(["queue", "retry", "jobs"]).succeeds().await.shows("sent 1 dead letter");
+    assert_eq!(within(queue.describe()).await.expect("a description").dead_letter_age, None);
 }

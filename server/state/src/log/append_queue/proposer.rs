@@ -99,7 +99,7 @@ impl Proposer {
                 |waiting: &mut QueuedAppend| !may_use_reserve(journal, &error, &waiting.batch, &waiting.conditions);
             refuse(taken.extract_if(.., is_refused).map(|waiting| waiting.answer), &error);
             let lacks_space = matches!(error, CommandError::NoSpace { .. });
-            queue.refuse_commands(&error, |command| lacks_space && waiting::frees_space(group, command));
+            queue.refuse_commands(&error, |command| lacks_space && waiting::passes_full_disk(group, command));
         }
         taken
     }

@@ -146,13 +146,17 @@ pub(super) fn refuse<T, E: From<CommandError>>(
     }
 }
 
-/// Returns true for a command that helps to free space, so that a full disk does not refuse it: a commit that moves a
-/// hold forward, or any command to a queue that holds records or trims them.
-pub(super) fn frees_space(group: &Group<LogMachine>, command: &stored::CursorCommand) -> bool {
+/// Returns true for a command that a full disk does not refuse.
+///
+/// Some help to free space: a commit that moves a hold forward, and any command to a queue that holds records or trims them.
+/// The answers to other queues pass too, if they ask for no further jobs. Their locks would otherwise end.
+pub(super) fn passes_full_disk(group: &Group<LogMachine>, command: &stored::CursorCommand) -> bool {
     use stored::cursor_command::Action;
-    if matches!(command.action, Some(Action::Queue(_))) {
-        let decides_space = |queue: &crate::log::Queue| queue.config().hold() || queue.config().trim();
-        return group.view(|log| log.cursors().queue(&command.cursor).is_some_and(decides_space));
+    if let Some(Action::Queue(to_queue)) = &command.action {
+        let only_answers =
+            matches!(&to_queue.action, Some(stored::queue_command::Action::Work(work)) if work.max_jobs == 0);
+        return only_answers
+            || group.view(|log| log.cursors().queue(&command.cursor).is_some_and(crate::log::Queue::decides_space));
     }
     let stored::CursorCommand { cursor, action: Some(Action::Commit(commit)), .. } = command else {
         return false;

@@ -76,6 +76,8 @@ impl Cursors {
             Action::Delete(_) if self.queue(name).is_none() => false,
             Action::Delete(_) => {
                 self.check_has_no_dead_letters(name)?;
+                // A new queue of this name would take the position for one in its own dead letters.
+                self.remove(&name.replacen(CursorName::QUEUES, CursorName::RETRIED, 1));
                 self.remove(name).is_some()
             }
             Action::Work(work) => {
@@ -139,7 +141,8 @@ impl Cursors {
         self.check_room_for_cursors(user, 1).map_err(QueueRefusal::Cursor)?;
         self.check_room_for_holds(user, config.hold().into()).map_err(QueueRefusal::Cursor)?;
 
-        let queue = Queue::new(self.new_number(), create.id, config, user, start);
+        let id = self.queues().next().map_or(create.id, |(_, sibling)| sibling.id_for_sibling(create.id));
+        let queue = Queue::new(self.new_number(), id, config, user, start);
         let cursor = Cursor { position: Some(start), owner: user.to_owned(), ..Cursor::default() };
         self.insert(name.to_owned(), Known { cursor, queue: Some(Box::new(queue)), ..Known::default() });
         self.use_queue(name, context, |_| ());

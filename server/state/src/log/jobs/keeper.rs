@@ -11,12 +11,12 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use quipu_formats::stored;
 use quipu_protocol::environment::{Environment, Task};
-use quipu_raft::PeerSpace;
 use tokio::sync::watch;
 
 use super::dead_letters::{DeadLetterSender, Unstored};
 use super::proposals::{QueueAction, QueueCommands};
 use crate::log::LogView;
+use crate::log::append_queue::space_shortage;
 use crate::log::job_pages::PageReader;
 
 /// Shortest interval between two of the task's entries for timers. Timers that end meanwhile share the next entry.
@@ -130,14 +130,13 @@ impl KeeperTask {
         }
     }
 
-    /// Returns true while a backup may need the finished records, unless some disk is nearly full.
+    /// Returns true while a backup may need the finished records, unless the log refuses appends for lack of space.
     fn are_trims_paused(&self) -> bool {
         let options = self.commands.waiting.options();
         if options.trim_pauses.end_for(self.log.key().group) <= self.commands.clock.monotonic() {
             return false;
         }
-        let is_peer_full = options.peer_space.as_ref().is_some_and(PeerSpace::is_any_low);
-        !is_peer_full && self.log.journal.low_space().is_none()
+        space_shortage(&self.commands.group, &self.log.journal, options).is_none()
     }
 
     /// Returns the cursors of the queues that need an entry now, and the time until one may. A trim has to wait for

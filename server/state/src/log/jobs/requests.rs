@@ -20,6 +20,7 @@ use quipu_raft::types::{LockedOffset, QueueAnswer, Worked};
 
 use super::proposals::{QueueAction, QueueError};
 use crate::log::job_pages::{Content, Page, size_of_record};
+use crate::log::queue::Queue;
 use crate::log::{Holder, LogReplica, LogView, ReadError};
 
 /// Maximum number of corrections in one step. Each may skip a page of offsets without records. The worker then gets an
@@ -107,9 +108,16 @@ impl LogReplica {
     pub async fn apply_step(
         &self,
         queue: &QueueName,
-        work: stored::QueueWork,
+        mut work: stored::QueueWork,
         user: &str,
     ) -> Result<AppliedStep, QueueError> {
+        // A full disk would refuse the answers together with the request for further jobs.
+        if !work.acknowledgements.is_empty() && self.space_shortage().is_some() {
+            let cursor = queue.cursor();
+            if !self.local_cursors(|cursors| cursors.queue(cursor.as_str()).is_some_and(Queue::decides_space)) {
+                work.max_jobs = 0;
+            }
+        }
         let holder = Holder { worker: work.worker, lock: work.lock };
         let max_jobs = work.max_jobs;
         let worked = self.propose_work(queue, work, user).await?;
@@ -247,9 +255,7 @@ impl Addressee<'_> {
         let id = header.and_then(|header| str::from_utf8(header.value.as_deref()?).ok()?.parse::<u64>().ok());
         let Some(id) = id else { return true };
         let own = self.queue.cursor();
-        self.log
-            .state
-            .view(|log| log.cursors().queues().all(|(cursor, queue)| queue.id != id || cursor == own.as_str()))
+        self.log.state.view(|log| log.cursors().queue(own.as_str()).is_none_or(|queue| !queue.is_sibling_of(id)))
     }
 }
 

@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use quipu_formats::stored::{self, queue_command::Action};
-use quipu_protocol::queues::RETRIED_ALL;
 use quipu_protocol::{ClusterLevel, CursorName, Offset, QueueName, Timestamp, v1};
 use quipu_raft::clocks::Stamp;
 use quipu_raft::machine::MachineError;
-use quipu_raft::types::{QueueAnswer, QueueRefusal};
+use quipu_raft::types::{Cursor, QueueAnswer, QueueRefusal};
 
 use super::retention::milliseconds;
 use super::{LogMachine, unknown};
@@ -90,8 +89,8 @@ impl LogMachine {
         for (cursor, queue) in self.cursors.queues() {
             let name = cursor.strip_prefix(CursorName::QUEUES).unwrap_or(cursor);
             let retried = self.cursors.get(&format!("{}{name}", CursorName::RETRIED));
-            let retried_at = retried.filter(|retried| retried.metadata == RETRIED_ALL).map(|all| all.committed_at);
-            let unretried_at = queue.last_dead_letter_at.filter(|died_at| Some(*died_at) > retried_at);
+            let is_retried = retried.is_some_and(|retried| has_sent_all_back(retried, queue));
+            let unretried_at = queue.last_dead_letter_at.filter(|_| !is_retried);
             descriptions.push(v1::QueueDescription {
                 name: name.to_owned(),
                 owner: self.cursors.get(cursor).map(|cursor| cursor.owner.clone()).unwrap_or_default(),
@@ -103,6 +102,15 @@ impl LogMachine {
         }
         descriptions
     }
+}
+
+/// Returns true if the last retry, whose cursor is `retried`, has left no dead letter of `queue` behind.
+///
+/// The time alone would miss a letter that was stored after the retry. The number alone would miss a letter of a restored
+/// queue, which counts from an earlier number again.
+fn has_sent_all_back(retried: &Cursor, queue: &Queue) -> bool {
+    let count = str::from_utf8(&retried.metadata).ok().and_then(|count| count.parse::<u64>().ok());
+    count >= Some(queue.dead_letter_end()) && Some(retried.committed_at) >= queue.last_dead_letter_at
 }
 
 /// Repeats the leader's checks of a command to the cursor `name`. Only a corrupt command fails them.

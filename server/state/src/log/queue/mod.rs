@@ -34,6 +34,10 @@ pub use jobs::Holder;
 pub(super) use jobs::{Job, Stage};
 pub(super) use snapshot::adopt;
 
+/// The bits of their ids that all queues of a log have in common. They tell a deleted queue of the same log from a queue of
+/// another log. The ids of logs could not do that: a restore changes them, and other clusters use the same ones.
+const SHARED_ID_BITS: u64 = u64::MAX << 32;
+
 /// A work queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Queue {
@@ -84,6 +88,16 @@ impl Queue {
         }
     }
 
+    /// Returns the id for a further queue of this one's log, given a `random` number.
+    pub(super) const fn id_for_sibling(&self, random: u64) -> u64 {
+        (self.id & SHARED_ID_BITS) | (random & !SHARED_ID_BITS)
+    }
+
+    /// Returns true if `id` belongs to another queue of this one's log, even if that was deleted.
+    pub(super) const fn is_sibling_of(&self, id: u64) -> bool {
+        id != self.id && id & SHARED_ID_BITS == self.id & SHARED_ID_BITS
+    }
+
     /// The queue's settings, all of which are set.
     pub fn config(&self) -> &v1::QueueConfig {
         &self.config
@@ -92,6 +106,11 @@ impl Queue {
     /// User that has chosen the dead-letter log; empty without access control.
     pub fn dead_letter_user(&self) -> &str {
         &self.dead_letter_user
+    }
+
+    /// True if the log may need less space once the queue has finished further jobs.
+    pub(super) fn decides_space(&self) -> bool {
+        self.config.hold() || self.config.trim()
     }
 
     /// First offset that is not finished.
