@@ -3,7 +3,7 @@
 use prost::Message as _;
 use quipu_formats::stored::{self, entry::Payload, log_command::Command};
 use quipu_protocol::batch::BatchHeader;
-use quipu_protocol::{Index, LogId, ReplicaId, Term};
+use quipu_protocol::{CursorName, Index, LogId, ReplicaId, Term};
 use quipu_storage::journal::{EntryId, ReplicaKey, Vote};
 use twox_hash::XxHash3_64;
 
@@ -68,7 +68,7 @@ pub(crate) struct Entry {
     pub(crate) hash: u64,
     /// The sets of voters, if it is a membership.
     pub(crate) voters: Option<Vec<Vec<u64>>>,
-    /// Hashes of its batches without a producer.
+    /// Hashes of its batches that the log could not recognize as repeats.
     pub(crate) unnumbered: Vec<u64>,
     /// True if it has a command to a work queue.
     pub(crate) has_queue_command: bool,
@@ -176,11 +176,7 @@ impl Entry {
                 if let Ok(Some(Command::Append(append))) =
                     stored::LogCommand::decode(command).map(|decoded| decoded.command)
                 {
-                    let batches = append
-                        .batches
-                        .iter()
-                        .filter(|batch| BatchHeader::parse(batch).is_ok_and(|header| header.producer.is_none()));
-                    entry.unnumbered = batches.map(|batch| XxHash3_64::oneshot(batch)).collect();
+                    entry.unnumbered = hashes_of_unnumbered(&append);
                     entry.has_queue_command = append
                         .commands
                         .iter()
@@ -191,4 +187,21 @@ impl Entry {
         }
         entry
     }
+}
+
+/// Returns the hashes of the batches in `append` that have no number. Others have the sequence of a producer, or are dead
+/// letters, which a cursor counts. A repeat of these may get an entry too, and is then not appended.
+fn hashes_of_unnumbered(append: &stored::AppendBatches) -> Vec<u64> {
+    let is_counted = |conditions: &&stored::AppendConditions| {
+        conditions.cursors.iter().any(|commit| CursorName::counts_dead_letters(&commit.cursor))
+    };
+    let dead_letters: Vec<u32> = append.conditions.iter().filter(is_counted).map(|counted| counted.ordinal).collect();
+    let mut hashes = Vec::new();
+    for (ordinal, batch) in (0..).zip(&append.batches) {
+        let lacks_producer = BatchHeader::parse(batch).is_ok_and(|header| header.producer.is_none());
+        if lacks_producer && !dead_letters.contains(&ordinal) {
+            hashes.push(XxHash3_64::oneshot(batch));
+        }
+    }
+    hashes
 }
