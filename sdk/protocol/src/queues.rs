@@ -47,13 +47,14 @@ pub mod headers {
     pub const REASON: &str = "quipu.dead-letter.reason";
     /// Prefix of the further headers that the dead letters of a share group have (KIP-1191).
     pub const KAFKA_DEAD_LETTER: &str = "__dlq.errors.";
-    /// Id of the only queue that delivers a record. A dead letter that is sent back has it. It means nothing in another log,
-    /// to which a program may have copied it.
+    /// Name of the only queue of its log that delivers a record. A dead letter that is sent back has it.
     pub const ONLY_QUEUE: &str = "quipu.only-queue";
+    /// Id of that queue. It shows that the name means nothing in another log, to which a program may have copied the record.
+    pub const ONLY_QUEUE_ID: &str = "quipu.only-queue-id";
 
     /// Returns true if the header `key` tells of the past of a job, and is no part of its content.
     pub fn is_added_by_queues(key: &str) -> bool {
-        key.starts_with(DEAD_LETTER) || key.starts_with(KAFKA_DEAD_LETTER) || key == ONLY_QUEUE
+        key.starts_with(DEAD_LETTER) || key.starts_with(KAFKA_DEAD_LETTER) || key.starts_with(ONLY_QUEUE)
     }
 }
 

@@ -183,6 +183,9 @@ async fn config_of(queue: &QueueAddress) -> Result<LogConfig, QueueError> {
 fn to_job(queue: &QueueAddress, queue_id: u64, letter: ReadRecord) -> Record {
     let ReadRecord { key, value, mut headers, .. } = letter;
     headers.retain(|header| !headers::is_added_by_queues(&header.key));
-    headers.push(Header { key: headers::ONLY_QUEUE.to_owned(), value: Some(queue_id.to_string().into()) });
+    for (key, value) in [(headers::ONLY_QUEUE, queue.name.to_string()), (headers::ONLY_QUEUE_ID, queue_id.to_string())]
+    {
+        headers.push(Header { key: key.to_owned(), value: Some(value.into()) });
+    }
     Record { timestamp: queue.cluster.environment.clock.wall(), key, value, headers }
 }

@@ -331,6 +331,9 @@ async fn warning_of_deletion(queue: &Queue, client: &Client) -> Result<Option<St
     if let Some(log) = log_of_unsent_letters(queue, &description).await {
         return Ok(Some(format!("{} has dead letters in {log}. No other queue can send them back", title(queue))));
     }
+    if description.dead_letter_age.is_some() {
+        return Ok(Some(format!("{} may have dead letters in a former dead-letter log", title(queue))));
+    }
     let start = client.offsets(queue.log(), Consistency::Linearizable).await?.start();
     let position = description.position;
     let warning =

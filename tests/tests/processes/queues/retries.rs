@@ -78,13 +78,15 @@ async fn retried_job_is_skipped_by_the_other_queues_of_its_log_and_by_no_queue_o
     cluster.quipu(["cursor", "get", "jobs", "retried/default"]).is_refused().await;
     let audit = cluster.client().queue(&log, &"audit".parse().expect("a name"));
     assert_eq!(value(&next(&worker(&audit, 1)).await), "later");
+    cluster.quipu(["queue", "create", "jobs", "--from", "1"]).succeeds().await;
+    assert_eq!(value(&next(&worker(&queue, 1)).await), "again");
 
     // A stage of a pipeline passes its job on, with all headers.
     let next_log = cluster.create("next").await;
     let producer = cluster.client().producer(&next_log, ProducerConfig::default()).expect("a producer");
     let mut record = producer.record("again");
     record.headers.clone_from(&retried.headers);
-    assert_eq!(record.headers.len(), 1);
+    assert_eq!(record.headers.len(), 2);
     within(producer.append(vec![record])).await.expect("is appended");
     cluster.quipu(["queue", "create", "next", "--name", "stage"]).succeeds().await;
     let stage = cluster.client().queue(&next_log, &"stage".parse().expect("a name"));
@@ -103,6 +105,7 @@ async fn dead_letters_are_neither_compacted_nor_left_behind_without_a_word() {
     let alter = |log| cluster.quipu(["queue", "alter", "jobs", "--dead-letter-log", log]);
     alter("table").run().await.mentions("compacts its keys");
     alter("other").succeeds().await.mentions("jobs.dead has dead letters");
+    cluster.quipu(["queue", "delete", "jobs"]).run().await.exits_with(2).mentions("in a former dead-letter log");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -249,11 +249,17 @@ pub(super) struct Addressee<'a> {
 }
 
 impl Addressee<'_> {
-    /// Returns true unless `record` is a dead letter that was sent back to another queue of the log.
+    /// Returns true unless `record` is a dead letter that was sent back to another queue of the log. A queue inherits those of
+    /// a deleted one with its name, since nobody else would run them.
     pub(super) fn gets(self, record: &Record) -> bool {
-        let header = record.headers.iter().find(|header| header.key == headers::ONLY_QUEUE);
-        let id = header.and_then(|header| str::from_utf8(header.value.as_deref()?).ok()?.parse::<u64>().ok());
-        let Some(id) = id else { return true };
+        let header = |key: &str| {
+            let header = record.headers.iter().find(|header| header.key == key)?;
+            str::from_utf8(header.value.as_deref()?).ok()
+        };
+        let Some(id) = header(headers::ONLY_QUEUE_ID).and_then(|id| id.parse().ok()) else { return true };
+        if header(headers::ONLY_QUEUE) == Some(self.queue.as_str()) {
+            return true;
+        }
         let own = self.queue.cursor();
         self.log.state.view(|log| log.cursors().queue(own.as_str()).is_none_or(|queue| !queue.is_sibling_of(id)))
     }
