@@ -205,7 +205,7 @@ pub(super) async fn import_log(
 ) -> Result<v1::ImportLogResponse, v1::Error> {
     super::check_length("state", request.encoded_len(), 0..=MAX_STATE_BYTES)?;
     let Restoring { log, restored_by, numbered_after } = Restoring::open(permit, request.log_id).await?;
-    let v1::ImportLogRequest { state, cursor_logs, omitted_cursors, owner, prefix, .. } = request;
+    let v1::ImportLogRequest { state, cursor_logs, omitted_cursors, owner, prefix, lacks_group_settings, .. } = request;
     let mut saved = decode_saved_state::<stored::LogState>(permit, state)?;
     let has_queues = saved.cursors.iter().any(|cursor| cursor.queue.is_some());
     if has_queues {
@@ -214,7 +214,7 @@ pub(super) async fn import_log(
     // Some cursors get other names below.
     let restored: BTreeSet<u64> = cursor_logs.iter().map(|log| log.original_id).collect();
     queues::omit_cursors(&mut saved, &omitted_cursors, &restored);
-    Box::pin(queues::prepare_restore(permit, &mut saved, &prefix)).await?;
+    Box::pin(queues::prepare_restore(permit, &mut saved, &prefix, lacks_group_settings)).await?;
     let state = saved.encode_to_vec().into();
     // Without queues the field stays empty, because a lower level does not have it.
     let user = if has_queues { log.user_name() } else { String::new() };

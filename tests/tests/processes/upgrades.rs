@@ -130,3 +130,19 @@ async fn backup_of_a_later_level_needs_a_later_program_and_a_finalized_cluster()
     restore(&next).succeeds().await;
     assert_eq!(target.describe("orders").await.range, original.describe("orders").await.range);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn next_release_restores_a_former_backup_into_the_clusters_of_both() {
+    let (former, next) = (Build::former(), Build::next());
+    let original = start_with(1, &former).await;
+    original.appends("orders", 10).await;
+    let store = original.directory().join("backups");
+    let store = store.to_str().expect("text");
+    original.quipu_of(&former, ["backup", "create", "--store", store]).succeeds().await;
+
+    let range = original.describe("orders").await.range;
+    for target in [&original, &start_with(1, &next).await] {
+        target.quipu_of(&next, ["restore", "--store", store, "--prefix", "copy."]).succeeds().await;
+        assert_eq!(target.describe("copy.orders").await.range, range);
+    }
+}

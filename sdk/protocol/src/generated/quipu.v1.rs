@@ -7787,6 +7787,9 @@ pub struct ImportLogRequest {
     /// dead-letter logs.
     #[prost(string, tag = "7")]
     pub prefix: ::prost::alloc::string::String,
+    /// True if the restore does not bring the settings of groups. Share groups then get those that their queues imply.
+    #[prost(bool, tag = "8")]
+    pub lacks_group_settings: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RestoredLog {

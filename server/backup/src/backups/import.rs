@@ -10,7 +10,7 @@ use bytes::Bytes;
 use quipu_protocol::batch::{self, BatchHeader, BatchKind, placeholder};
 use quipu_protocol::v1;
 use quipu_sdk::backups::BackupCalls;
-use quipu_sdk::{Client, LogRef, Offset};
+use quipu_sdk::{Client, CursorName, LogRef, Offset};
 
 use super::selection::Omissions;
 use super::{Backups, Progress};
@@ -30,6 +30,8 @@ pub(super) struct Import<'a> {
     pub(super) omissions: &'a Omissions,
     /// The prefix of the names of all restored logs.
     pub(super) prefix: &'a str,
+    /// True if the restore does not bring the settings of groups.
+    pub(super) lacks_group_settings: bool,
 }
 
 impl Import<'_> {
@@ -81,14 +83,18 @@ impl Import<'_> {
     async fn import_state(&self, restored: &RestoredLogs) -> Result<(), BackupError> {
         let state = &self.saved.state;
         let cursor_logs: BTreeSet<u64> = state.cursors.iter().map(|cursor| cursor.of).collect();
-        let request = v1::ImportLogRequest {
+        let mut request = v1::ImportLogRequest {
             state: state.state.clone(),
             cursor_logs: cursor_logs.iter().filter_map(|id| restored.get(id)).copied().collect(),
             omitted_cursors: self.omissions.cursors.clone(),
             owner: state.owner.clone(),
-            prefix: self.prefix.to_owned(),
             ..Default::default()
         };
+        // Only queues need these fields, which a node without queues would refuse.
+        if state.cursors.iter().any(|cursor| cursor.name.starts_with(CursorName::QUEUES)) {
+            self.prefix.clone_into(&mut request.prefix);
+            request.lacks_group_settings = self.lacks_group_settings;
+        }
         BackupCalls::new(self.client).import_log(self.log, request).await?;
         Ok(())
     }

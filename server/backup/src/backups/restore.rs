@@ -246,6 +246,7 @@ impl<'a> Restore<'a> {
             saved,
             omissions: &self.selection.omissions[&saved.id],
             prefix,
+            lacks_group_settings: self.selection.lacks_group_settings(),
         };
         import.run(restored).await.map_err(|error| error.of_log(&log.name))
     }

@@ -126,7 +126,7 @@ impl Backups {
             selection.notes.insert(format!("left out {reason}"));
         }
         selection.note_gaps();
-        if saved_pattern.is_some() || options.pattern.is_some() || !options.prefix.is_empty() {
+        if selection.lacks_group_settings() {
             selection.note_share_groups(&options.prefix);
         }
         Ok(selection)
@@ -202,14 +202,19 @@ impl Selection {
         }
     }
 
+    /// Returns true if the cluster's own state is not restored, of which the settings of groups are a part.
+    pub(super) fn lacks_group_settings(&self) -> bool {
+        self.manifest.state.is_empty()
+    }
+
     /// Adds a note for each share group that has a queue in the logs, in a restore that does not bring its settings.
     fn note_share_groups(&mut self, prefix: &str) {
         for cursor in self.manifest.logs.iter().flat_map(|log| &log.state.cursors) {
             let queue = cursor.name.strip_prefix(CursorName::QUEUES);
             let Some(group) = queue.and_then(|queue| queue.strip_prefix(QueueName::SHARE_GROUPS)) else { continue };
             self.notes.insert(format!(
-                "share group {prefix}{group} gets only some of its settings, and may skip or repeat records without the others. \
-                 Check them with kafka-configs.sh before its consumers start"
+                "the settings of share group {prefix}{group} are not restored, and it gets some that its queues imply. Check them \
+                 with kafka-configs.sh before its consumers start"
             ));
         }
     }

@@ -18,11 +18,12 @@ const UNKNOWN_LOG: u64 = 1 << 52;
 /// 1. The counts of dead letters are left out. They are named after ids of the former cluster. If a new log got such an
 ///    id, its first dead letters would pass for stored ones.
 /// 2. Dead-letter logs and share groups get the prefix, so that the copy of a queue shares nothing with its original.
-/// 3. A share group gets those settings of its queue that it lacks.
+/// 3. If the restore `lacks_group_settings`, a share group gets those that its queue implies.
 pub(in crate::services) async fn prepare_restore(
     permit: &Permit,
     saved: &mut stored::LogState,
     prefix: &str,
+    lacks_group_settings: bool,
 ) -> Result<(), v1::Error> {
     saved.cursors.retain(|cursor| !CursorName::counts_dead_letters(&cursor.name));
     if saved.cursors.iter().all(|cursor| cursor.queue.is_none()) {
@@ -36,7 +37,7 @@ pub(in crate::services) async fn prepare_restore(
             config.dead_letter_log = Some(renamed.to_string());
         }
         let queue = queue_after(CursorName::QUEUES, &cursor.name);
-        if let Some(group) = queue.and_then(|queue| queue.share_group()) {
+        if lacks_group_settings && let Some(group) = queue.and_then(|queue| queue.share_group()) {
             adopt_settings_of_queue(permit, &group, config).await?;
         }
     }

@@ -149,9 +149,17 @@ async fn restore_of_one_log_names_its_share_groups_and_gives_them_the_settings_t
     let store = tempfile::tempdir().expect("a directory");
     former.quipu(["backup", "create", "--store", path(&store)]).succeeds().await;
 
-    let cluster = Cluster::of(1).prepare();
-    cluster.node(1).add_flags(&["--kafka", &kafka::address(&cluster)]);
-    cluster.start_all().await;
+    let start = async || {
+        let cluster = Cluster::of(1).prepare();
+        cluster.node(1).add_flags(&["--kafka", &kafka::address(&cluster)]);
+        cluster.start_all().await;
+        cluster
+    };
+    let whole = start().await;
+    whole.quipu(["restore", "--store", path(&store)]).succeeds().await;
+    assert_eq!(kafka::setting_of_group(&whole, "web", "quipu.share.hold.enable").await, "false");
+
+    let cluster = start().await;
     kafka::set_on_group(&cluster, "web", "share.partition.max.record.locks", "7").await;
     cluster.quipu(["restore", "--store", path(&store), "jobs"]).succeeds().await.mentions("share group web");
     assert_eq!(kafka::setting_of_group(&cluster, "web", "quipu.share.hold.enable").await, "true");
